@@ -35,7 +35,7 @@ pub(crate) struct Group {
     pub(crate) id: GroupId,
     /// This server's member ID.
     pub(crate) me: NodeId,
-    /// Number of forced promotions that preceded this replica's data.
+    /// Generation in which this replica started. Only that of a mirrored group can go on to a later one.
     pub(crate) generation: u16,
     /// The entry that a log needs to get this server's vote. See [`crate::log::erase`].
     pub(crate) erased_at: Option<LogId>,

@@ -119,6 +119,15 @@ pub(crate) fn save_specs<'a>(specs: impl Iterator<Item = &'a GroupSpec>) -> Writ
     batch
 }
 
+/// Adds [`stored_specs`] to the end of a `batch` that deletes the Raft records of the management group.
+pub(crate) fn keep_specs(engine: &SharedEngine, batch: &mut WriteBatch) -> Result<(), ConsensusError> {
+    let key = meta_key(GroupId::MANAGEMENT, GROUPS_KEY);
+    if let Some(record) = engine.get(Cf::Meta, &key).map_err(StoreError::from)? {
+        batch.put(Cf::Meta, key, record);
+    }
+    Ok(())
+}
+
 fn spec_from_pb(group: pb::groups_record::Group) -> GroupSpec {
     let members = if group.mirror {
         GroupMembers::Mirror

@@ -52,7 +52,7 @@ pub use config::{FailPoint, NodeConfig, Settings, TlsPem, Trust};
 pub use disk::Disk;
 pub use error::{CodecError, ConsensusError};
 pub use identity::{Discovery, JoinInfo};
-pub use node::{Node, NodeDeps};
+pub use node::{FirstState, Node, NodeDeps};
 pub use recovery::rejoin::Rejoin;
 pub use replicated_store::ReplicatedStore;
 pub use status::{GroupStatus, MemberStatus, ReplicaStatus};

@@ -7,7 +7,7 @@ use crate::group::role_name;
 use crate::transport::peers::{Peers, TrafficClass};
 use crate::transport::status::request_status;
 use crate::transport::tls::Tls;
-use crate::types::{ClusterMembership, GroupId, Member, NodeId};
+use crate::types::{ClusterMembership, GroupId, Member, NodeId, generation_of};
 use hanse_base::BoxError;
 use hanse_base::clock::{SharedClock, timeout};
 use hanse_meta::Timestamp;
@@ -27,6 +27,8 @@ pub struct GroupState {
     pub is_leader: bool,
     /// Its current term.
     pub term: u64,
+    /// The generation to which that term belongs.
+    pub generation: u16,
     /// Index of the last entry in its log.
     pub last_index: u64,
     /// Index of the last entry that it has applied.
@@ -61,6 +63,7 @@ impl ProbeResponse {
             let state = GroupState {
                 is_leader: status.role == role_name(Role::Leader),
                 term: status.term,
+                generation: generation_of(status.term),
                 last_index: status.last_index,
                 applied_index: status.applied_index,
                 membership: membership

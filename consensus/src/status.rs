@@ -153,8 +153,6 @@ pub struct MemberStatus {
 pub struct GroupStatus {
     /// Name of the leader, if it has a quorum.
     pub leader: Option<String>,
-    /// Number of forced promotions.
-    pub generation: u16,
     /// The voters and learners, in the order of their IDs.
     pub members: Vec<ReplicaStatus>,
 }
@@ -194,7 +192,6 @@ pub(crate) fn group_statuses(replies: &[pb::StatusReply]) -> BTreeMap<GroupId, G
         let rank = |of: &pb::GroupStatus| (generation_of(of.term), of.leads_quorum, of.term, of.last_index);
         let (server, best) = initialized_replicas(group, replies).max_by_key(|(_, status)| rank(status))?;
         let membership = best.membership.as_ref()?;
-        let generation = generation_of(best.term);
         let member = |(id, member): (&NodeId, &pb::Member)| ReplicaStatus {
             id: *id,
             name: member.name.clone(),
@@ -202,7 +199,6 @@ pub(crate) fn group_statuses(replies: &[pb::StatusReply]) -> BTreeMap<GroupId, G
         };
         let status = GroupStatus {
             leader: best.leads_quorum.then(|| server.name.clone()),
-            generation,
             members: BTreeMap::from_iter(&membership.members)
                 .into_iter()
                 .map(member)

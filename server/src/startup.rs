@@ -6,6 +6,7 @@ pub mod simulated;
 use crate::admin_etcd;
 use crate::backup::missing_data;
 use crate::backup::online::LiveBackups;
+use crate::backup::refill::GroupBackups;
 use crate::backup::scheduled::ScheduledBackups;
 use crate::backup::storage::{self, ServerStorage};
 use crate::compaction;
@@ -22,6 +23,7 @@ use crate::keys::secrets::{Secrets, agent_authority, fingerprint, tls_pem, tunne
 use crate::membership::groups::StoreGroups;
 use crate::membership::join::JoinHandler;
 use crate::membership::recovery::{self, RejoinRecord, server_config};
+use crate::membership::repair::{Offers, Repairs};
 use crate::membership::{founding, leader_placement, objects, shared_settings, voters};
 use crate::readiness::await_agents;
 use crate::relay::agent_budget::AgentBudgets;
@@ -321,6 +323,7 @@ struct GatewayParts {
     signer: Arc<Signer>,
     backups: Arc<LiveBackups>,
     keyring: Arc<KeyRotation>,
+    offers: Arc<Offers>,
     engine: SharedEngine,
 }
 
@@ -366,6 +369,7 @@ impl<'a> Startup<'a> {
             signer: Arc::clone(&signer),
             backups: Arc::clone(&backups),
             keyring: self.report_status(&hub, &storage)?,
+            offers: self.start_repairs(&engine, &storage),
             engine,
         })?;
 
@@ -398,7 +402,7 @@ impl<'a> Startup<'a> {
             clock: Arc::clone(self.clock),
             rng: Arc::clone(self.rng),
             sealer: self.secrets.sealer.clone(),
-            cluster_status: self.live_status(&parts.hub),
+            cluster_status: self.live_status(&parts.hub, parts.offers),
             backups: parts.backups,
             metrics: self.metrics.clone(),
             supervisor: self.supervisor.clone(),
@@ -515,7 +519,7 @@ impl<'a> Startup<'a> {
     }
 
     /// Returns the source of the servers' live status.
-    fn live_status(&self, hub: &Arc<dyn AgentHub>) -> Arc<LiveStatus> {
+    fn live_status(&self, hub: &Arc<dyn AgentHub>, offers: Arc<Offers>) -> Arc<LiveStatus> {
         Arc::new(LiveStatus {
             node: self.node.clone(),
             objects: self.objects.clone(),
@@ -524,6 +528,7 @@ impl<'a> Startup<'a> {
             hub: Arc::clone(hub),
             clock: Arc::clone(self.clock),
             sample: status::SharedSample::default(),
+            offers,
         })
     }
 
@@ -560,22 +565,45 @@ impl<'a> Startup<'a> {
         })
     }
 
-    /// Creates the backup and restore service, opens the storage, and starts scheduled backups.
-    async fn start_backups(&self, engine: SharedEngine) -> Result<(Arc<LiveBackups>, ServerStorage), ServerError> {
-        let importer = hanse_snapshots::Importer {
+    fn importer(&self) -> hanse_snapshots::Importer {
+        hanse_snapshots::Importer {
             objects: self.objects.clone(),
             tenants: Arc::clone(&self.key_spaces),
             sealer: self.secrets.sealer.clone(),
             clock: Arc::clone(self.clock),
             rng: Arc::clone(self.rng),
-        };
+        }
+    }
 
+    /// Starts this server's part in the repair of regional store groups. Returns the source of the facts for a plan.
+    fn start_repairs(&self, engine: &SharedEngine, storage: &ServerStorage) -> Arc<Offers> {
+        let offers = Arc::new(Offers {
+            server: self.config.name.clone(),
+            region: self.config.region.clone(),
+            node: self.node.clone(),
+            engine: Arc::clone(engine),
+            backups: GroupBackups {
+                storages: storage.storages.clone(),
+                importer: self.importer(),
+                node: self.node.clone(),
+            },
+            clock: Arc::clone(self.clock),
+        });
+        offers.serve_members();
+
+        let repairs = Repairs::new(Arc::clone(&offers), self.objects.clone(), self.metrics);
+        spawn_until_shutdown(self.context, "repairs", repairs.run());
+        offers
+    }
+
+    /// Creates the backup and restore service, opens the storage, and starts scheduled backups.
+    async fn start_backups(&self, engine: SharedEngine) -> Result<(Arc<LiveBackups>, ServerStorage), ServerError> {
         let backups = Arc::new(LiveBackups::new(
             self.node,
             engine,
             self.clock,
             &self.secrets.keyring,
-            importer,
+            self.importer(),
         ));
         backups.serve_members();
 
@@ -713,13 +741,12 @@ impl<'a> Startup<'a> {
         spawn(kind, "join progress", Box::pin(progress));
 
         let groups = StoreGroups {
-            server: self.config.name.clone(),
-            region: self.config.region.clone(),
             node: self.node.clone(),
             objects: self.objects.clone(),
             clock: clock(),
         };
-        let leaders = leader_placement::run(self.node.clone(), self.objects.clone(), clock(), groups.region.clone());
+        let region = self.config.region.clone();
+        let leaders = leader_placement::run(self.node.clone(), self.objects.clone(), clock(), region);
         spawn_until_shutdown(self.context, "leader placement", leaders);
         spawn_until_shutdown(self.context, "store groups", groups.run());
 

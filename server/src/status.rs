@@ -3,12 +3,14 @@
 use crate::diagnostics;
 use crate::keys::rotation::KeyReport;
 use crate::membership::objects;
+use crate::membership::repair::Offers;
 use crate::membership::shared_settings::{SettingDigests, differing};
 use crate::revocations;
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use hanse_api::fleet::diagnostics::{facts::Health, rules};
+use hanse_api::fleet::repair_choice::RepairOffer;
 use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::fleet::{ReplicaStatus, RoundTrip, Server, ServerStatus};
 use hanse_base::clock::SharedClock;
@@ -51,6 +53,8 @@ pub struct LiveStatus {
     pub clock: SharedClock,
     /// The sample that watches share.
     pub sample: SharedSample,
+    /// The source of the facts for the plan of a repair.
+    pub(crate) offers: Arc<Offers>,
 }
 
 /// A sample that is complete or being taken. Every waiter drives it, so a client that stops reading delays no other.
@@ -126,6 +130,10 @@ impl ClusterStatus for LiveStatus {
 
     async fn end_autonomy(&self, name: &str) -> bool {
         revocations::end_autonomy(&self.node, &self.clock, name).await
+    }
+
+    async fn repair_offers(&self, group: &StoreGroup) -> Result<Vec<RepairOffer>, String> {
+        self.offers.collect(group).await
     }
 
     async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), MembershipError> {

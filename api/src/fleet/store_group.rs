@@ -1,6 +1,7 @@
 //! `hanse.dev/v1` StoreGroup: a Raft group that stores the objects of tenant clusters.
 
 use super::server::{MemberRole, Server};
+use super::store_repair::{RepairPhase, StoreRepair, repair_command};
 use crate::meta::{Object, is_default};
 use crate::name;
 use crate::status::Cause;
@@ -50,7 +51,7 @@ impl StoreClass {
 pub struct StoreGroupSpec {
     /// The servers that have a replica. Immutable.
     pub class: StoreClass,
-    /// Region of the voters, or of the leader of a multi-region group. Only a promotion changes it.
+    /// Region of the voters, or of the leader of a multi-region group. Only a repair changes it.
     #[serde(skip_serializing_if = "is_default")]
     pub region: String,
     /// Servers that vote in a regional group. The default is up to three servers of the region.
@@ -59,9 +60,6 @@ pub struct StoreGroupSpec {
     /// Server in another region that keeps a copy of a regional group. Writes do not wait for it.
     #[serde(skip_serializing_if = "is_default")]
     pub learner: String,
-    /// Set it to make the learner the only voter of a group without quorum. Writes that the learner lacks are lost.
-    #[serde(skip_serializing_if = "is_default")]
-    pub promote_learner: bool,
 }
 
 impl StoreGroupSpec {
@@ -87,12 +85,12 @@ pub struct StoreGroupStatus {
     pub founder: u64,
     /// True once its first voters have joined. Until then it takes no tenant clusters.
     pub established: bool,
-    /// Number of times that a learner was promoted.
+    /// Generation of the Raft group. Each repair begins a later one.
     #[serde(skip_serializing_if = "is_default")]
-    pub promotions: u32,
-    /// Raft node ID of the learner that was promoted last.
+    pub generation: u32,
+    /// The latest repair.
     #[serde(skip_serializing_if = "is_default")]
-    pub promoted: u64,
+    pub repair: Option<Box<StoreRepair>>,
     /// True if it is established, and has a leader and a quorum.
     pub ready: bool,
     /// Reason why it is not ready, or that it waits for a restore.
@@ -117,6 +115,13 @@ pub struct StoreGroupStatus {
     /// Servers that have a replica, or should have one.
     #[serde(skip_serializing_if = "is_default")]
     pub members: Vec<StoreGroupMember>,
+}
+
+impl StoreGroupStatus {
+    /// Returns the repair that has not ended, if there is one.
+    pub fn active_repair(&self) -> Option<&StoreRepair> {
+        self.repair.as_deref().filter(|repair| repair.is_active())
+    }
 }
 
 /// One server of a store group.
@@ -187,14 +192,33 @@ pub fn restore_notice(command: &str) -> String {
     format!("waits for a restore; run `{command}`")
 }
 
-/// Records that the learner of `group`, which is in `region`, has become its only voter.
-pub fn complete_promotion(group: &mut StoreGroup, region: &str) {
-    let spec = &mut group.spec;
-    spec.voters = vec![std::mem::take(&mut spec.learner)];
-    spec.region = region.to_owned();
-    spec.promote_learner = false;
-    group.status.promotions += 1;
+/// Gives `group` the generation and the servers of its requested repair. This is the commit point of the repair.
+pub fn begin_repair(group: &mut StoreGroup) {
+    let Some(repair) = &mut group.status.repair else {
+        return;
+    };
+    repair.enter(RepairPhase::Starting, "");
+
+    let plan = &repair.plan;
+    group.status.generation = plan.generation;
+    group.spec.region.clone_from(&plan.region);
+    group.spec.voters.clone_from(&plan.voters);
+    group.spec.learner.clone_from(&plan.learner);
     group.metadata.generation += 1;
+}
+
+/// Describes a group without a quorum, with the remedy.
+fn quorum_problem(group: &StoreGroup) -> String {
+    let problem = "it has no quorum, or is cut off; start or reconnect its servers";
+    let command = repair_command(group.name());
+    match group.status.active_repair() {
+        Some(repair) => {
+            let server = &repair.plan.server;
+            format!("it is being repaired on {server}; if that server is lost, run `{command}` again")
+        }
+        None if group.spec.is_regional() => format!("{problem}, or run `{command}` if they are lost for good"),
+        None => problem.to_owned(),
+    }
 }
 
 /// Returns the status of `group`, completed from the live status of all `servers`.
@@ -231,11 +255,11 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
     };
     status.members = servers.iter().filter_map(member).collect();
 
-    let votes = status
-        .members
-        .iter()
-        .filter(|m| m.online && m.role == MemberRole::Voter)
-        .count();
+    // A new server under the name of a lost voter runs an empty replica, which does not vote.
+    let is_voting = |server: &&Server| {
+        view.voters.contains(&server.metadata.name) && progress(server).is_some_and(|p| p.role != "Learner")
+    };
+    let votes = servers.iter().filter(is_voting).count();
     let has_quorum = 2 * votes > view.voters.len();
     let leader = best.filter(|(_, progress)| has_quorum && progress.role == "Leader");
     status.leader = leader
@@ -246,13 +270,11 @@ pub fn live_status(group: &StoreGroup, servers: &[Server]) -> StoreGroupStatus {
     status.bytes = view.bytes;
     status.redundant = view.voters.len() >= 3;
 
+    let no_quorum = quorum_problem(group);
     let problems = [
         (id.is_none(), "waiting for its ID"),
         (!status.established, "waiting for its servers to join"),
-        (
-            !has_quorum,
-            "it has no quorum, or is cut off; start or reconnect its servers",
-        ),
+        (!has_quorum, no_quorum.as_str()),
         (status.leader.is_empty(), "it is electing a leader"),
     ];
     let problem = problems.into_iter().find(|(applies, _)| *applies);
@@ -298,16 +320,11 @@ pub fn validate(old: Option<&StoreGroup>, new: &StoreGroup) -> Vec<Cause> {
     );
 
     let changes_servers = (&before.spec.voters, &before.spec.learner) != (&spec.voters, &spec.learner);
+    let repair = before.status.active_repair();
     reject_if(
-        spec.promote_learner && changes_servers,
+        changes_servers && repair.is_some_and(|repair| repair.phase == RepairPhase::Requested),
         "spec",
-        "cannot change until the learner is promoted; wait, or run `hanse store-group promote NAME --abort`",
-    );
-    let can_promote = old.is_some() && before.status.established && !spec.learner.is_empty();
-    reject_if(
-        spec.promote_learner && !can_promote,
-        "spec.promoteLearner",
-        "the group has no learner",
+        "cannot change while a repair is requested; wait, or run `hanse store-group repair NAME --abort`",
     );
     causes
 }

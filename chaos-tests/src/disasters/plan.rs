@@ -4,7 +4,7 @@ use std::fmt;
 
 use hanse_base::rng::{Rng as _, SeededRng};
 
-/// A server, named by its part in the regional store group. A promotion changes which server that is.
+/// A server, named by its part in the regional store group. A repair can change which server that is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// The only voter of the group.
@@ -28,10 +28,10 @@ impl fmt::Display for Role {
 /// A procedure of the runbook, with the loss that calls for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Procedure {
-    /// One server is lost, and is replaced. It is never the voter, whose loss needs a promotion.
+    /// One server is lost, and is replaced. It is never the voter, whose loss needs a repair.
     Replace { lost: Role },
-    /// The voter is lost while the learner lags, and the learner is promoted.
-    Promote,
+    /// The voter is lost while the learner lags, and the group is repaired from the learner.
+    Repair,
     /// The voter's region is lost with its agent, and is written off.
     WriteOff,
     /// Two servers are lost while the third lags, and the installation is recovered from it.
@@ -52,7 +52,7 @@ impl fmt::Display for Disaster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.procedure {
             Procedure::Replace { lost } => write!(f, "replace {lost}"),
-            Procedure::Promote => write!(f, "promote the learner"),
+            Procedure::Repair => write!(f, "repair the group from the learner"),
             Procedure::WriteOff => write!(f, "write off the voter's region"),
             Procedure::Recover { survivor } => write!(f, "recover from {survivor}"),
             Procedure::Restore { first } => write!(f, "restore a backup on {first}"),
@@ -78,7 +78,7 @@ pub(super) fn disasters(seed: u64, rounds: u32) -> Vec<Disaster> {
         let first = ROLES[below(ROLES.len())];
         let mut remaining = vec![
             Procedure::Replace { lost },
-            Procedure::Promote,
+            Procedure::Repair,
             Procedure::WriteOff,
             Procedure::Recover { survivor },
             Procedure::Restore { first },

@@ -107,7 +107,7 @@ impl<'a> Rehearsal<'a> {
 
         let promises = match disaster.procedure {
             Procedure::Replace { lost } => self.replace(self.region(lost)),
-            Procedure::Promote => self.promote(),
+            Procedure::Repair => self.lose_voter(),
             Procedure::WriteOff => self.write_off(),
             Procedure::Recover { survivor } => self.recover(self.region(survivor)),
             Procedure::Restore { first } => self.restore(self.region(first)),
@@ -148,7 +148,7 @@ impl<'a> Rehearsal<'a> {
     }
 
     /// Follows "Failures" in `store-groups.md`.
-    fn promote(&mut self) -> Result<Promises> {
+    fn lose_voter(&mut self) -> Result<Promises> {
         let at_least = self.regional.wait_for_replica(self.site, self.name(self.learner))?;
         self.site.kill_server(self.learner)?;
         let extent = Extent {
@@ -163,22 +163,33 @@ impl<'a> Rehearsal<'a> {
 
         self.site.start("server", self.learner)?;
         self.site.wait_for_quorum()?;
-        self.promote_learner()?;
+        self.repair_on_learner()?;
         Ok(Promises {
             multi_region: Promise::Everything,
             regional,
         })
     }
 
-    fn promote_learner(&mut self) -> Result<()> {
-        self.wait_for_group("only its learner", |status| {
-            let mut members = status["members"].as_array().into_iter().flatten();
-            status["ready"] == false && members.all(|member| member["online"] == (member["role"] == "Learner"))
-        })?;
-
-        self.site.run(&format!("store-group promote {GROUP} --yes"))?;
+    /// Repairs the group while its region has no server, so that it moves to its learner.
+    fn repair_on_learner(&mut self) -> Result<()> {
+        self.repair()?;
         std::mem::swap(&mut self.voter, &mut self.learner);
         Ok(())
+    }
+
+    /// Repairs the group once every region has a server again, so that it stays in its own.
+    fn repair_in_region(&mut self) -> Result<()> {
+        self.join_new_servers()?;
+        self.repair()?;
+        self.name_members()
+    }
+
+    fn repair(&self) -> Result<()> {
+        let line = format!("store-group repair {GROUP}");
+        self.site.wait("a plan of the repair", || {
+            self.site.installation.hanse(&format!("{line} --dry-run")).map(drop)
+        })?;
+        self.site.run(&format!("{line} --yes")).map(drop)
     }
 
     /// Follows "Write off a region" in `partitions.md`, and "Revoke an agent" in `agents.md`.
@@ -201,7 +212,7 @@ impl<'a> Rehearsal<'a> {
         self.site.run(&format!("agent revoke {region} --yes"))?;
         self.check_whole_quota_is_available()?;
 
-        self.promote_learner()?;
+        self.repair_on_learner()?;
         self.site.readmit_agent(region)?;
         Ok(Promises {
             multi_region: Promise::Everything,
@@ -276,6 +287,9 @@ impl<'a> Rehearsal<'a> {
         };
 
         self.start_alone(survivor)?;
+        if survivor != self.voter {
+            self.repair_in_region()?;
+        }
         if backup.is_some() {
             self.restore_group()?;
         }
@@ -303,6 +317,7 @@ impl<'a> Rehearsal<'a> {
         let config = self.site.config(first);
         self.site.run(&format!("backup restore {file} --config {config}"))?;
         self.start_alone(first)?;
+        self.repair_in_region()?;
         self.restore_group()?;
         Ok(promises)
     }
@@ -325,7 +340,7 @@ impl<'a> Rehearsal<'a> {
         })
     }
 
-    /// Makes the stopped server in `region` the only member, and starts it.
+    /// Makes the stopped server in `region` the only voter, and starts it.
     fn start_alone(&self, region: &str) -> Result<()> {
         let config = self.site.config(region);
         self.site.run(&format!("server recover --config {config} --yes"))?;
@@ -334,10 +349,7 @@ impl<'a> Rehearsal<'a> {
     }
 
     /// Follows "Regional store groups" in `backup.md`.
-    fn restore_group(&mut self) -> Result<()> {
-        self.replace_lost_servers()?;
-        self.wait_for_group("a restore command", |status| status["restoreCommand"].is_string())?;
-
+    fn restore_group(&self) -> Result<()> {
         let file = self.backup_file(Some(GROUP));
         let line = format!("backup restore {file} --store-group {GROUP} --yes");
         self.site.run(&line).map(drop)
@@ -359,10 +371,16 @@ impl<'a> Rehearsal<'a> {
 
     /// Replaces each lost server, and gives the regional group its voter and its learner again.
     fn replace_lost_servers(&mut self) -> Result<()> {
-        let lost = Vec::from_iter(REGIONS.into_iter().filter(|region| self.servers[region].is_lost));
-        if lost.is_empty() {
+        if self.servers.values().all(|server| !server.is_lost) {
             return Ok(());
         }
+
+        self.join_new_servers()?;
+        self.name_members()
+    }
+
+    fn join_new_servers(&mut self) -> Result<()> {
+        let lost = Vec::from_iter(REGIONS.into_iter().filter(|region| self.servers[region].is_lost));
 
         // A recovery has already removed them.
         let listed = servers(&self.site.installation)?;
@@ -370,11 +388,6 @@ impl<'a> Rehearsal<'a> {
             if listed.iter().any(|server| server["metadata"]["name"] == name) {
                 self.site.run(&format!("server remove {name}"))?;
             }
-        }
-
-        if self.reuses_names && lost.contains(&self.learner) {
-            self.site
-                .run(&format!("store-group update {GROUP} --learner= --no-wait"))?;
         }
 
         for region in lost {
@@ -387,7 +400,10 @@ impl<'a> Rehearsal<'a> {
             self.servers.insert(region, Server { name, is_lost: false });
             self.wait_for_voters()?;
         }
+        Ok(())
+    }
 
+    fn name_members(&self) -> Result<()> {
         let voter = self.name(self.voter);
         let learner = self.name(self.learner);
         let line = format!("store-group update {GROUP} --voters {voter} --learner {learner}");

@@ -144,25 +144,39 @@ fn majority_shows_the_last_contact_and_what_a_write_off_loses() {
 }
 
 #[test]
-fn promotion_is_withdrawn_only_while_it_waits() {
-    let is_requested = Arc::new(AtomicBool::new(true));
-    let server = Server::start(move |method, _, body| {
-        if method == "PUT" {
-            let sent: serde_json::Value = serde_json::from_str(body).unwrap();
-            is_requested.store(sent["spec"]["promoteLearner"] == true, Ordering::Relaxed);
+fn repair_shows_its_plan_and_sends_the_code_only_after_a_confirmation() {
+    let is_requested = Arc::new(AtomicBool::new(false));
+    let flag = is_requested.clone();
+    let server = Server::start(move |method, path, body| {
+        if path.contains("/repairplan") {
+            let plan = json!({"source": "the backup b1", "voters": ["eu-4"], "losses": ["a write"], "code": "c1"});
+            return (200, plan.to_string());
         }
-        let promote = is_requested.load(Ordering::Relaxed);
-        let spec = json!({"voters": ["eu-1"], "learner": "us-1", "promoteLearner": promote});
-        (200, json!({"metadata": {"name": "eu-local"}, "spec": spec}).to_string())
+        if method == "POST" {
+            flag.store(body.contains(r#""code":"c1""#), Ordering::Relaxed);
+        }
+        let status = json!({"repair": {"phase": "Failed", "message": "b1 is damaged"}});
+        (
+            200,
+            json!({"metadata": {"name": "local"}, "status": status}).to_string(),
+        )
     });
     let user = User::new();
     user.log_in(&server);
 
-    let abort = ["store-group", "promote", "eu-local", "--abort"];
-    let first = user.run(&abort);
-    assert!(first.code == 0 && first.out.contains("was aborted"), "{first:?}");
-    let second = user.run(&abort);
-    assert!(second.code != 0 && second.err.contains("not waiting"), "{second:?}");
+    let preview = user.run(&["store-group", "repair", "local", "--dry-run"]);
+    let shows_plan = preview.out.contains("the backup b1, on eu-4") && preview.out.contains("- a write");
+    assert!(preview.code == 0 && shows_plan, "{preview:?}");
+    let unconfirmed = user.run(&["store-group", "repair", "local"]);
+    assert!(
+        unconfirmed.code != 0 && unconfirmed.err.contains("--yes"),
+        "{unconfirmed:?}"
+    );
+    assert!(!is_requested.load(Ordering::Relaxed));
+
+    let failed = user.run(&["store-group", "repair", "local", "--yes"]);
+    assert!(failed.code != 0 && failed.err.contains("b1 is damaged"), "{failed:?}");
+    assert!(is_requested.load(Ordering::Relaxed));
 }
 
 #[test]

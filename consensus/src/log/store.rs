@@ -84,9 +84,14 @@ pub(crate) fn stored_term(engine: &SharedEngine, group: GroupId) -> Result<Optio
     if !group_has_data(engine, group)? {
         return Ok(None);
     }
+    stored_vote_term(engine, group).map(Some)
+}
+
+/// Returns the term of this server's vote in `group`, or 0 if it has none. The vote outlasts an erased replica.
+pub(crate) fn stored_vote_term(engine: &SharedEngine, group: GroupId) -> Result<u64, ConsensusError> {
     let record = engine.get(Cf::Meta, &meta_key(group, VOTE_KEY));
     let vote = record.map_err(StoreError::from)?.map(codec::decode_vote).transpose()?;
-    Ok(Some(vote.map_or(0, |vote| vote.leader_id.term)))
+    Ok(vote.map_or(0, |vote| vote.leader_id.term))
 }
 
 /// Returns the stored size of an entry, including its key.

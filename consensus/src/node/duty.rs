@@ -11,7 +11,7 @@ pub(super) enum Duty {
     Member,
     /// It keeps running until the group has removed it.
     Leaving,
-    /// Its data is from before a forced promotion, and must not be served.
+    /// Its data is from an earlier generation, and must not be served.
     Superseded,
 }
 

@@ -12,13 +12,15 @@ use crate::group::Group;
 use crate::identity;
 use crate::log::erase::{Departure, erase_replica};
 use crate::log::store::{LogStore, stored_term};
-use crate::recovery::survivor;
+use crate::recovery::survivor::{self, NewGeneration};
 use crate::replica::Replica;
 use crate::replicated_store::ReplicatedStore;
 use crate::state_machine::AppliedMembership;
 use crate::status::{GroupStatus, group_statuses, initialized_replicas, replicas_of};
 use crate::transport::status::fetch_statuses;
-use crate::types::{ClusterMembership, GROUPS, GroupId, GroupSpec, NodeId, generation_of, group_name, quorum};
+use crate::types::{
+    ClusterMembership, GROUPS, GroupId, GroupSpec, MemberInfo, NodeId, generation_of, group_name, quorum,
+};
 use hanse_base::BoxError;
 use hanse_base::clock::timeout;
 use hanse_base::simulation::run_blocking;
@@ -28,13 +30,22 @@ use hanse_state::mvcc::Machine;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Interval at which a server asks whether a replica that it should not have is still needed.
 const DEPARTURE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which the founder of a group asks whether the other voters have started their replicas.
 const FOUNDING_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The data with which a server begins a generation of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FirstState {
+    /// Its replica, with the whole log applied.
+    Replica,
+    /// None. Its replica is erased, if it has one.
+    Empty,
+}
 
 /// State that is locked while replicas are started, stopped or rewritten.
 #[derive(Default)]
@@ -101,72 +112,94 @@ impl Node {
         group_statuses(&self.inner.membership_manager.fetch_replies().await)
     }
 
-    /// Makes this server the only voter of `generation` of a group, unless it has that generation already. Writes that
-    /// it has not received are lost. Each generation must be given to one server only.
+    /// Returns the latest generation of a group that this server has heard of.
+    pub fn known_generation(&self, group: GroupId) -> u16 {
+        self.inner.replicas.spec(group).map_or(0, |spec| spec.generation)
+    }
+
+    /// Makes this server the only voter of `generation` of a group with named members, unless it has done so before.
+    /// Writes that are not in its `state` are lost. Each generation must be given to one server only.
     ///
-    /// `prepare` may change the group's state while it is stopped. It is repeated if the promotion is interrupted.
+    /// `prepare` may change the group's state while it is stopped. It is repeated if the call is interrupted.
     ///
     /// # Errors
     ///
-    /// Returns an error if this server has no data of the group, or if `prepare` or the disk fails.
-    pub async fn promote_group(
+    /// Returns an error if this server lacks the spec of that generation or the replica, or if `prepare` or the disk
+    /// fails.
+    pub async fn begin_generation(
         &self,
         id: GroupId,
         generation: u16,
+        state: FirstState,
         prepare: impl FnOnce(&SharedEngine) -> Result<(), BoxError> + Send + 'static,
-    ) -> Result<(), ConsensusError> {
-        let inner = &self.inner;
-        let failed = |reason: &str| raft_error(id, "promote this server")(reason.to_owned());
+    ) -> Result<(), BoxError> {
+        let mut lifecycle = self.lock_with_saved_spec(id, generation).await?;
+        if survivor::stored_generation(self.inner.writer.engine(), id)? >= generation {
+            return Ok(());
+        }
 
-        let deadline = inner.clock.mono() + inner.config.settings.request_timeout;
-        let lifecycle = loop {
-            let lifecycle = Arc::clone(&inner.lifecycle).lock_owned().await;
-            let term = stored_term(inner.writer.engine(), id)?;
-            let term = term.ok_or_else(|| failed("it has no data of the group: promote another server"))?;
-            if generation_of(term) >= generation {
-                return Ok(());
-            }
-
-            // The saved spec keeps a half-promoted replica from starting after a crash.
-            let is_saved = lifecycle
-                .saved
-                .get(&id)
-                .is_some_and(|spec| spec.generation == generation);
-            if is_saved && inner.replicas.get(id).is_none() {
-                break lifecycle;
-            }
-
-            drop(lifecycle);
-            if inner.clock.mono() >= deadline {
-                return Err(failed("its replica has not stopped yet"));
-            }
-            inner.clock.sleep(POLL_INTERVAL).await;
+        let me = self.id();
+        let member = self.members().remove(&me).ok_or("this server was removed")?;
+        let first = NewGeneration {
+            number: generation,
+            highest_index: 0,
+            voter: me,
+            members: BTreeMap::from([(me, MemberInfo::new(member))]),
         };
 
-        let member = self
-            .members()
-            .remove(&self.id())
-            .ok_or_else(|| failed("it was removed"))?;
-        let inner = inner.clone();
-        let promote = move || -> Result<(), BoxError> {
+        self.stop_replica(&mut lifecycle, id).await?;
+        if state == FirstState::Empty {
+            self.erase(&mut lifecycle, id, None).await?;
+        }
+
+        let inner = self.inner.clone();
+        let rewrite = move || -> Result<(), BoxError> {
             let _lifecycle = lifecycle;
             let engine = inner.writer.engine();
-            let me = inner.config.id;
-            let end = survivor::read_log_end(engine, &inner.config.data_dir, id)?;
-            survivor::force_single_voter(engine, &inner.config.data_dir, id, me, member.clone())?;
+            let data_dir = &inner.config.data_dir;
+            let end = survivor::read_log_end(engine, data_dir, id)?;
+            if state == FirstState::Replica && !identity::group_has_data(engine, id)? {
+                return Err("this server has no replica of the group".into());
+            }
+
+            survivor::apply_log(engine, id)?;
             prepare(engine)?;
-            survivor::begin_generation(engine, id, generation, &BTreeMap::from([(me, member)]))?;
+            survivor::begin_generation(engine, data_dir, id, &first)?;
 
             tracing::warn!(group = %id, generation, last_index = end.index, "this server is now the only voter");
             // Wake `run_groups`, which starts the replica again.
             inner.replicas.desired.send_modify(|_| ());
             Ok(())
         };
+        run_blocking(rewrite).await?
+    }
 
-        let promoted = run_blocking(promote)
-            .await
-            .map_err(|error| failed(&error.to_string()))?;
-        promoted.map_err(|error| failed(&error_chain(error.as_ref())))
+    /// Locks the replicas once the spec of `generation` is on disk. That keeps a half-rewritten replica from starting
+    /// after a crash.
+    async fn lock_with_saved_spec(
+        &self,
+        id: GroupId,
+        generation: u16,
+    ) -> Result<OwnedMutexGuard<Lifecycle>, ConsensusError> {
+        let inner = &self.inner;
+        let limit = inner.config.settings.request_timeout;
+        let deadline = inner.clock.mono() + limit;
+        while inner.clock.mono() < deadline {
+            let lifecycle = Arc::clone(&inner.lifecycle).lock_owned().await;
+            let saved = lifecycle.saved.get(&id).map(|spec| spec.generation);
+            if saved == Some(generation) && !lifecycle.stopped {
+                return Ok(lifecycle);
+            }
+
+            drop(lifecycle);
+            inner.clock.sleep(POLL_INTERVAL).await;
+        }
+
+        Err(ConsensusError::Timeout {
+            group: id,
+            operation: "this server to learn of the new generation",
+            seconds: limit.as_secs(),
+        })
     }
 
     /// Keeps the local replicas in line with the desired groups until `stop` is cancelled.
@@ -417,8 +450,8 @@ mod tests {
             ("still a member", 0, 5, 1, true, false),
             ("the removal is not committed", 0, 5, 2, false, false),
             ("a deposed leader", 0, 4, 2, true, false),
-            ("a leader from before the promotion", 1, 6, 2, true, false),
-            ("the promoted leader", 1, first_term(1), 1, true, true),
+            ("a leader from before the repair", 1, 6, 2, true, false),
+            ("the leader after the repair", 1, first_term(1), 1, true, true),
         ] {
             let spec = GroupSpec {
                 id: GroupId(2),

@@ -4,6 +4,8 @@ mod duty;
 mod groups;
 mod startup;
 
+pub use groups::FirstState;
+
 use crate::config::NodeConfig;
 use crate::disk::Disk;
 use crate::election::transfer::transfer_leadership_to;

@@ -31,7 +31,7 @@ use crate::status::{LocalStatus, replicas_of};
 use crate::transport::incoming::Listener;
 use crate::transport::peers::Peers;
 use crate::transport::tls::Tls;
-use crate::types::{GROUPS, GroupId, GroupSpec, Leadership, generation_of, group_name};
+use crate::types::{GROUPS, GroupId, GroupMembers, GroupSpec, Leadership, generation_of, group_name};
 use hanse_base::opaque::Opaque;
 use hanse_base::rng::SharedRng;
 use hanse_base::shutdown::Phase;
@@ -91,7 +91,7 @@ impl StartupContext<'_> {
     }
 
     /// Fails if a peer remembers a longer log than this server has. Rejects incoming connections meanwhile, so that
-    /// peers do not wait. Records the `specs`, and drops the logs of groups in which a peer was promoted meanwhile.
+    /// peers do not wait. Records the `specs`, and drops the logs of groups that were repaired meanwhile.
     pub(super) async fn verify_with_peers(
         &self,
         logs: &mut BTreeMap<GroupId, LogStore>,
@@ -103,7 +103,8 @@ impl StartupContext<'_> {
             () = reject_connections(listener, self.peers.clock()) => Vec::new(),
         };
 
-        for spec in &mut specs {
+        // A mirrored group gets the state of a new generation as a snapshot, so its replica must keep running.
+        for spec in specs.iter_mut().filter(|spec| spec.members != GroupMembers::Mirror) {
             let generations = replicas_of(spec.id, &replies).map(|(_, status)| generation_of(status.term));
             if let Some(newer) = generations.max().filter(|newest| *newest > spec.generation) {
                 spec.generation = newer;

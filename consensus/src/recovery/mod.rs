@@ -7,7 +7,7 @@
 //! - `peer_progress` remembers the log positions of other members, to answer that question for them.
 //! - `rejoin` requests a new ID for a server that has lost data.
 //! - [`restore`] initializes Raft on data from a backup.
-//! - [`survivor`] makes one member's data a cluster of its own, after a majority was lost.
+//! - [`survivor`] continues a group from one member's data, after a majority was lost.
 
 pub(crate) mod peer_progress;
 pub(crate) mod rejoin;

@@ -5,7 +5,7 @@
 //! snapshot and cannot win an election. All servers restored from the same backup start at the same position, so a
 //! majority of them elects a leader immediately.
 //!
-//! A recovery and a promotion start a group in the same way. Only its state machine is kept. Everything else that the
+//! A recovery and a repair start a group in the same way. Only its state machine is kept. Everything else that the
 //! server has recorded about the group describes a history that has ended, and would constrain the new one.
 
 use crate::codec::{self, AppliedState};
@@ -36,18 +36,25 @@ pub fn initial_records(
     members: &BTreeMap<NodeId, Member>,
 ) -> Result<WriteBatch, ConsensusError> {
     let marker = Some(marker).filter(|marker| !marker.is_empty());
-    let before = AppliedState::decode(marker)?;
+    let infos = members.iter().map(|(id, m)| (*id, MemberInfo::new(m.clone())));
+    let voters = members.keys().copied().collect();
+    records_after(group, AppliedState::decode(marker)?, voters, infos.collect())
+}
+
+/// Like [`initial_records`], for the state `before`. The `members` that are not `voters` are learners.
+pub(super) fn records_after(
+    group: GroupId,
+    before: AppliedState,
+    voters: BTreeSet<NodeId>,
+    members: BTreeMap<NodeId, MemberInfo>,
+) -> Result<WriteBatch, ConsensusError> {
     let (term, index) = before.last.map_or((0, 0), |last| (last.leader_id.term, last.index));
     let term = term.saturating_add(POSITION_OFFSET);
     let index = index.saturating_add(POSITION_OFFSET);
     let last = LogId::new(CommittedLeaderIdOf::<TypeConfig>::new(term), index);
 
-    let voters: BTreeSet<NodeId> = members.keys().copied().collect();
-    let infos: BTreeMap<NodeId, MemberInfo> = members
-        .iter()
-        .map(|(id, m)| (*id, MemberInfo::new(m.clone())))
-        .collect();
-    let membership = Membership::new(vec![voters], infos).map_err(|error| ConsensusError::Raft {
+    let ids = BTreeSet::from_iter(members.keys().copied());
+    let membership = Membership::new(vec![voters], members).map_err(|error| ConsensusError::Raft {
         group,
         operation: "initialize the restored membership",
         reason: error.to_string(),
@@ -57,7 +64,7 @@ pub fn initial_records(
     applied.change_membership(StoredMembership::new(Some(last), membership));
     applied.last = Some(last);
     // Members of the restored cluster count as new. The startup check determines whether they have data.
-    applied.removed.retain(|id| !members.contains_key(id));
+    applied.removed.retain(|id| !ids.contains(id));
 
     let mut batch = WriteBatch::new();
     let records = meta_key(group, RAFT_RECORDS);

@@ -1,13 +1,18 @@
-//! Turns the data of a stopped member into a cluster of one, after a majority was lost permanently.
+//! Continues a group from the data of one member, after a majority was lost permanently.
+//!
+//! The group begins a new *generation*, which is the top bits of its term. No election of an earlier generation reaches
+//! those terms, and no log of an earlier generation gets a vote in them, so the lost members cannot replace its log.
 
-use super::restore::initial_records;
+use super::restore::records_after;
 use crate::codec::{self, AppliedState};
 use crate::error::ConsensusError;
-use crate::identity::{group_has_data, stored_groups, stored_specs};
-use crate::log::erase::{erase_replica, remove_files};
-use crate::log::store::log_key;
+use crate::identity::{keep_specs, stored_groups, stored_specs};
+use crate::log::erase::remove_files;
+use crate::log::store::{log_key, stored_vote_term};
 use crate::snapshot::spool::Spool;
-use crate::types::{ClusterMembership, Entry, GroupId, Member, NodeId, StoredMembership, first_term, generation_of};
+use crate::types::{
+    ClusterMembership, Entry, GroupId, GroupMembers, MemberInfo, NodeId, StoredMembership, first_term, generation_of,
+};
 use bytes::Bytes;
 use hanse_base::BoxError;
 use hanse_state::StoreError;
@@ -15,7 +20,7 @@ use hanse_state::engine::{Cf, SharedEngine};
 use hanse_state::keys::{META_MARKER, meta_key};
 use hanse_state::mvcc::Machine;
 use openraft::EntryPayload;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -46,47 +51,85 @@ pub fn read_log_end(engine: &SharedEngine, data_dir: &Path, group: GroupId) -> R
     })
 }
 
-/// Makes `member` the only voter of every group of which it has data, and erases all traces of the other groups. The
-/// list of groups is forgotten too, so the server starts like one that was restored from a backup. Call
-/// [`read_log_end`] first for each group with data. It is safe to repeat this after an interruption.
+/// The position of a server's copy of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredCopy {
+    /// Generation of its last entry.
+    pub generation: u16,
+    /// Term of its last entry.
+    pub term: u64,
+    /// Index of its last entry.
+    pub index: u64,
+    /// The voters in its latest membership. There are two sets during joint consensus.
+    pub voter_sets: Vec<BTreeSet<NodeId>>,
+}
+
+/// The beginning of a generation.
+#[derive(Clone, Debug)]
+pub struct NewGeneration {
+    /// Number of the generation. It must be later than that of any member.
+    pub number: u16,
+    /// The highest index in the logs of the other `members`, if they keep their logs until they get a snapshot.
+    pub highest_index: u64,
+    /// The only voter.
+    pub voter: NodeId,
+    /// The voter and the learners.
+    pub members: BTreeMap<NodeId, MemberInfo>,
+}
+
+/// Returns the position of this server's copy of `group`, whether or not its replica runs.
+///
+/// # Errors
+///
+/// Returns an error if the data cannot be read.
+pub fn stored_copy(engine: &SharedEngine, group: GroupId) -> Result<Option<StoredCopy>, ConsensusError> {
+    let end = visit_unapplied(engine, group, |_, _| Ok(()))?;
+    Ok(end.last.map(|last| StoredCopy {
+        generation: generation_of(last.leader_id.term),
+        term: last.leader_id.term,
+        index: last.index,
+        voter_sets: Vec::from_iter(end.membership.membership().get_joint_config().iter().cloned()),
+    }))
+}
+
+/// Returns the latest generation of `group` in which this server has taken part, even if it has erased its replica.
+///
+/// # Errors
+///
+/// Returns an error if the vote cannot be read.
+pub fn stored_generation(engine: &SharedEngine, group: GroupId) -> Result<u16, ConsensusError> {
+    Ok(generation_of(stored_vote_term(engine, group)?))
+}
+
+/// Returns the groups with the members of the management group of which this stopped server has data.
+///
+/// # Errors
+///
+/// Returns an error if the data cannot be read.
+pub fn stored_mirrors(engine: &SharedEngine, data_dir: &Path) -> Result<BTreeSet<GroupId>, ConsensusError> {
+    let mut named = BTreeSet::new();
+    for spec in stored_specs(engine)? {
+        if spec.members == GroupMembers::Mirror {
+            // A replica has no data while it installs a snapshot.
+            read_log_end(engine, data_dir, spec.id)?;
+        } else {
+            named.insert(spec.id);
+        }
+    }
+    Ok(&stored_groups(engine)? - &named)
+}
+
+/// Applies the rest of the log of a stopped replica. Call [`read_log_end`] first. It is safe to repeat this.
+///
+/// Entries that this member does not know to be committed are applied too, because the lost leader may have
+/// acknowledged them on the strength of this copy. The replica must therefore not start in the same generation again.
 ///
 /// # Errors
 ///
 /// Returns an error if the data cannot be read or written.
-pub fn force_single_member(
-    engine: &SharedEngine,
-    data_dir: &Path,
-    id: NodeId,
-    member: &Member,
-) -> Result<(), BoxError> {
-    for spec in stored_specs(engine)? {
-        // A replica has no data while it installs a snapshot.
-        read_log_end(engine, data_dir, spec.id)?;
-        if !group_has_data(engine, spec.id)? {
-            erase_replica(engine, data_dir, spec.id, None)?;
-        }
-    }
-
-    for group in stored_groups(engine)? {
-        force_single_voter(engine, data_dir, group, id, member.clone())?;
-    }
-    Ok(())
-}
-
-/// Applies the rest of the log of `group`, and makes `member` its only voter. Call [`read_log_end`] first. It is safe
-/// to repeat this after an interruption.
-///
-/// Entries that this member does not know to be committed are applied too, because the lost leader may have
-/// acknowledged them on the strength of this copy.
-pub(crate) fn force_single_voter(
-    engine: &SharedEngine,
-    data_dir: &Path,
-    group: GroupId,
-    id: NodeId,
-    member: Member,
-) -> Result<(), BoxError> {
+pub fn apply_log(engine: &SharedEngine, group: GroupId) -> Result<(), BoxError> {
     let machine = Machine::open(group, Arc::clone(engine))?;
-    let end = visit_unapplied(engine, group, |entry, applied| {
+    visit_unapplied(engine, group, |entry, applied| {
         if let EntryPayload::Normal(proposal) = entry.payload {
             machine.apply(
                 vec![codec::decode("command", proposal.command)?],
@@ -95,38 +138,33 @@ pub(crate) fn force_single_voter(
         }
         Ok(())
     })?;
-
-    remove_files(data_dir, group)?;
-    let batch = initial_records(group, end.encode(), &BTreeMap::from([(id, member)]))?;
-    Ok(engine.write(batch, true)?)
+    Ok(())
 }
 
-/// Moves a group into the terms of `generation`, after [`force_single_member`] or a restore. Members of different
-/// generations reject each other's requests, so the former voters never learn of a term with which they could replace
-/// this log.
+/// Discards the log of a stopped replica, and starts `generation` from its state. Call [`apply_log`] first.
 ///
 /// # Errors
 ///
 /// Returns an error if the data cannot be read or written.
 pub fn begin_generation(
     engine: &SharedEngine,
+    data_dir: &Path,
     group: GroupId,
-    generation: u16,
-    voters: &BTreeMap<NodeId, Member>,
-) -> Result<(), ConsensusError> {
+    generation: &NewGeneration,
+) -> Result<(), BoxError> {
     let mut end = visit_unapplied(engine, group, |_, _| Ok(()))?;
-    let (term, index) = end.last.map_or((0, 0), |last| (last.leader_id.term, last.index));
-
-    // The data may also be of a later generation, if the recovery has lost the record of a promotion.
-    let term = if generation_of(term) == generation {
-        term
-    } else {
-        first_term(generation)
-    };
+    let term = first_term(generation.number);
+    let index = end.last.map_or(0, |last| last.index).max(generation.highest_index);
     end.last = Some(codec::log_id_from_pb(codec::pb::LogId { term, index }));
 
-    let batch = initial_records(group, end.encode(), voters)?;
-    Ok(engine.write(batch, true).map_err(StoreError::from)?)
+    let voters = BTreeSet::from([generation.voter]);
+    let mut batch = records_after(group, end, voters, generation.members.clone())?;
+    if group == GroupId::MANAGEMENT {
+        keep_specs(engine, &mut batch)?;
+    }
+
+    remove_files(data_dir, group)?;
+    Ok(engine.write(batch, true)?)
 }
 
 /// Calls `visit` with each entry that has not been applied, and with the state after it. Returns the final state.
@@ -155,7 +193,7 @@ fn visit_unapplied(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{LogId, MemberInfo, Membership, Proposal, ProposalId, TypeConfig};
+    use crate::types::{LogId, Membership, Proposal, ProposalId, TypeConfig};
     use hanse_state::KeySpace;
     use hanse_state::engine::{MemoryEngine, WriteBatch};
     use hanse_state::pb::{self, command::command::Op, request_op::Request};
@@ -197,12 +235,22 @@ mod tests {
         let before = machine().revision();
         assert_eq!(voters(), [1, 2, 3].into());
         assert_eq!(machine().revision(), before);
-        for _ in 0..2 {
-            force_single_member(&engine, dir.path(), 2, &Member::default()).unwrap();
+        for number in 1..=2 {
+            let generation = NewGeneration {
+                number,
+                highest_index: 0,
+                voter: 2,
+                members: BTreeMap::from([2, 3].map(|id| (id, MemberInfo::default()))),
+            };
+            apply_log(&engine, group).unwrap();
+            begin_generation(&engine, dir.path(), group, &generation).unwrap();
+
             assert_eq!((voters(), machine().revision()), ([2].into(), before + 1));
+            assert_eq!(stored_generation(&engine, group).unwrap(), number);
+            assert_eq!(stored_copy(&engine, group).unwrap().unwrap().generation, number);
             assert_eq!(
                 AppliedState::decode(machine().marker().unwrap()).unwrap().removed,
-                [1, 3].into()
+                [1].into()
             );
         }
     }

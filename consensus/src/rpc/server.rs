@@ -131,11 +131,13 @@ impl Service {
         Ok(replica)
     }
 
-    /// Returns the replica for a request that carries `vote`, unless a forced promotion separates it from the sender.
+    /// Returns the replica for a request that carries `vote`, unless a repair separates it from the sender. The members
+    /// of a mirrored group instead follow the leader of a later generation, as that of any later term.
     async fn replica_for(&self, id: u32, vote: Option<pb::Vote>) -> Result<Arc<Replica>, Status> {
         let replica = self.participating_replica(id).await?;
-        if vote.is_some_and(|vote| generation_of(vote.term) != replica.group.generation) {
-            let reason = "one of the two replicas is from before a forced promotion";
+        let is_other_generation = vote.is_some_and(|vote| generation_of(vote.term) != replica.group.generation);
+        if is_other_generation && !self.local_status.replicas.is_mirror(GroupId(id)) {
+            let reason = "one of the two replicas is from before a repair";
             return Err(Status::failed_precondition(reason));
         }
         Ok(replica)
@@ -143,6 +145,16 @@ impl Service {
 
     async fn voting_replica(&self, request: &pb::VoteRequest) -> Result<Arc<Replica>, Status> {
         let replica = self.replica_for(request.group, request.vote).await?;
+
+        // A member learns the term of a recovery before it has the recovered state, and lost members can learn it too.
+        // Together they may be a quorum of the old membership.
+        let term = request.vote.map_or(0, |vote| vote.term);
+        if generation_of(request.last.map_or(0, |last| last.term)) != generation_of(term) {
+            return Err(Status::failed_precondition(
+                "the candidate's log is from before a recovery",
+            ));
+        }
+
         if request.last.map(codec::log_id_from_pb) < replica.group.erased_at {
             return Err(Status::failed_precondition("the candidate lacks committed entries"));
         }

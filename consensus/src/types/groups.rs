@@ -29,9 +29,9 @@ pub struct GroupSpec {
     pub name: String,
     /// The servers that have a replica.
     pub members: GroupMembers,
-    /// The member that initializes the group. It must be one of the first voters, and must never change.
+    /// The member that initializes the group. It is one of the first voters, and can change only to 0, for none.
     pub founder: NodeId,
-    /// Number of forced promotions ([`crate::Node::promote_group`]). Replicas of earlier generations stop.
+    /// The latest generation ([`crate::Node::begin_generation`]), or 0 for a mirror. Replicas of earlier ones stop.
     pub generation: u16,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct DesiredGroups {
 }
 
 impl DesiredGroups {
-    /// Merges an update, which may be stale. It cannot undo a removal or a promotion, or affect a built-in group.
+    /// Merges an update, which may be stale. It cannot undo a removal or a repair, or affect a built-in group.
     pub(crate) fn update(&mut self, specs: Vec<GroupSpec>, removed: BTreeSet<GroupId>) {
         for spec in specs {
             if self

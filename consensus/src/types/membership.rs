@@ -145,8 +145,8 @@ pub enum MembershipRejection {
     },
     /// A group with named members would have no quorum without the server.
     #[error(
-        "store group {group} has no quorum without this server: first change its voters (hanse store-group update), \
-         promote a surviving member (hanse store-group promote), or delete the group"
+        "store group {group} has no quorum without this server: if the server is lost for good, first run `hanse \
+         store-group repair {group}`; otherwise change the voters with `hanse store-group update {group}`"
     )]
     NeededByGroup {
         /// ID of the server.

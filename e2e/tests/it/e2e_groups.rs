@@ -1,8 +1,8 @@
-//! Store groups: tenant data that stays in its region, online moves, backups, the promotion of a learner, and
-//! repeated recoveries.
+//! Store groups: tenant data that stays in its region, online moves, backups, repairs, and recoveries.
 
 use crate::access::quotas::{create, pod, wait_for_usage};
 use crate::e2e_recovery::restore_intents::{lose_and_restore, wait_for_restored_data, write};
+use crate::storage::snapshots::LEAP_DAY;
 use anyhow::{Result, ensure};
 use hanse_base::fault_injection::DISK_DELAY_VARIABLE;
 use hanse_chaos_tests::Informer;
@@ -13,6 +13,7 @@ use hanse_e2e::{Installation, ensure_fails, wait_for_output, wait_for_text};
 use hanse_testkit::blocking::eventually;
 use serde_json::Value;
 use std::fs;
+use std::path::{Path, PathBuf};
 
 const BANK: &str = "hanse_bank_default";
 const SHOP: &str = "hanse_shop_default";
@@ -40,6 +41,12 @@ pub fn wait_for_group(site: &Installation, what: &str, holds: impl Fn(&Value) ->
         ensure!(holds(&group["status"]), "{group}");
         Ok(())
     })
+}
+
+/// Waits until `group` can be repaired from `source`, and repairs it.
+pub fn repair(site: &Installation, group: &str, source: &str) -> Result<()> {
+    wait_for_text(source, || step(site, &format!("store-group repair {group} --dry-run")))?;
+    step(site, &format!("store-group repair {group} --yes")).map(drop)
 }
 
 pub fn create_bank(site: &Installation) -> Result<()> {
@@ -204,10 +211,14 @@ fn regional_group_is_restored_from_its_own_backup() -> Result<()> {
     let seen = write(&site, BANK, "lost")?;
     println!("restoring all servers");
     lose_and_restore(&site, "all.backup")?;
-    wait_for_group(&site, "a leader", |status| status["ready"] == true)?;
+    let restore = "backup restore eu.backup --store-group eu-local --yes";
+    eventually("the remedy", || {
+        refused(&site, restore, "hanse store-group repair eu-local")
+    })?;
+    repair(&site, "eu-local", "no data")?;
     let early = site.kubectl(BANK, "create namespace early --request-timeout=5s");
     ensure!(early.is_err(), "bank serves from an empty store");
-    step(&site, "backup restore eu.backup --store-group eu-local --yes")?;
+    step(&site, restore)?;
     wait_for_restored_data(&site, BANK)?;
     ensure!(eventually("a write", || write(&site, BANK, "new"))? > seen);
     ensure!(search(&site, REGIONAL, "h/regions/us")?.is_empty());
@@ -230,45 +241,183 @@ fn wait_for_learner(site: &Installation, revision: i64) -> Result<()> {
 }
 
 #[test]
-fn promoted_learner_serves_what_it_has_received() -> Result<()> {
+fn group_moves_to_its_learner_when_its_region_is_lost() -> Result<()> {
     let site = Installation::up()?;
     step(&site, "store-group create eu-local --region eu --learner us-1")?;
     create_bank(&site)?;
     let revision = write(&site, BANK, "backed-up")?;
     wait_for_learner(&site, revision)?;
-    refused(&site, "store-group promote eu-local --yes", "quorum")?;
+    refused(&site, "store-group repair eu-local --yes", "it has a quorum")?;
     step(&site, "kill us")?;
     let seen = eventually("a write without the learner", || write(&site, BANK, "lost"))?;
     step(&site, "kill eu")?;
     step(&site, "start us")?;
-    wait_for_group(&site, "no quorum", |status| status["ready"] == false)?;
-    eventually("the warning", || {
-        refused(&site, "store-group promote eu-local", "--yes")
-    })?;
-    step(&site, "store-group promote eu-local --yes")?;
+    eventually("the warning", || refused(&site, "store-group repair eu-local", "--yes"))?;
+    repair(&site, "eu-local", "the replica on us-1")?;
     wait_for_restored_data(&site, BANK)?;
-    ensure!(eventually("a write", || write(&site, BANK, "promoted"))? > seen);
+    ensure!(eventually("a write", || write(&site, BANK, "repaired"))? > seen);
 
     // The former voter is a quorum of its own replica, which must not serve again.
     step(&site, "start eu")?;
-    wait_for_text("promoted", || site.kubectl(&format!("{BANK}_eu"), "get configmaps"))?;
+    wait_for_text("repaired", || site.kubectl(&format!("{BANK}_eu"), "get configmaps"))?;
     wait_for_group(&site, "only its new voter", |status| {
         status["leader"] == "us-1" && status["members"][1].is_null()
     })?;
 
-    // The former voter has erased its replica, and is promoted in turn.
-    refused(&site, "store-group promote eu-local --abort", "not waiting")?;
+    // The former voter has erased its replica, and is the source in turn.
+    refused(&site, "store-group repair eu-local --abort", "it has ended")?;
     step(&site, "store-group update eu-local --learner eu-1")?;
-    let revision = write(&site, BANK, "promoted-again")?;
+    let revision = write(&site, BANK, "repaired-again")?;
     wait_for_learner(&site, revision)?;
     step(&site, "kill us")?;
-    wait_for_group(&site, "no quorum", |status| status["ready"] == false)?;
-    eventually("the second promotion", || {
-        step(&site, "store-group promote eu-local --yes")
-    })?;
-    wait_for_text("promoted-again", || {
+    repair(&site, "eu-local", "the replica on eu-1")?;
+    wait_for_text("repaired-again", || {
         site.kubectl(&format!("{BANK}_eu"), "get configmaps")
     })?;
+    site.finish()
+}
+
+/// Causes a `loss` in eu-local and repairs that from `source`, while a client of shop writes and never retries. The
+/// loss returns the latest revision of bank.
+async fn check_repair(site: &Installation, source: &str, loss: impl FnOnce() -> Result<i64>) -> Result<()> {
+    site.create_tenant("shop", "us")?;
+    let client = site.client(SHOP).await?;
+    let mut writes = tenant_writes(&client, "w");
+    writes.wait_for_acks(ACKS).await?;
+
+    let seen = loss()?;
+    repair(site, "eu-local", source)?;
+    wait_for_group(site, "a leader in its region", |status| status["leader"] == "eu-1")?;
+    wait_for_restored_data(site, BANK)?;
+    ensure!(eventually("a write", || write(site, BANK, "repaired"))? > seen);
+
+    writes.wait_for_acks(ACKS).await?;
+    ensure!(writes.failures().is_empty(), "writes failed: {:?}", writes.failures());
+    let written = writes.stop().await?;
+    check_no_lost_writes("shop", &written, &config_map_names(&client).await?)
+}
+
+/// Waits until the server with `data_dir` has a replica of bank's group. Returns a file that is erased with it.
+fn wait_for_replica(site: &Installation, data_dir: &Path) -> Result<PathBuf> {
+    let (_, id) = site.store_group("bank")?;
+    let watermark = data_dir.join(format!("raft/log-group-{id}.note"));
+    eventually("the replica", || watermark.exists())?;
+    Ok(watermark)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_is_repaired_from_one_of_three_voters_and_fences_the_others() -> Result<()> {
+    let site = Installation::up()?;
+    let mut servers = [join_eu(&site, "eu-2", 4)?, join_eu(&site, "eu-3", 5)?];
+    step(&site, "store-group create eu-local --region eu")?;
+    create_bank(&site)?;
+    let mut watermarks = Vec::new();
+    for server in &servers {
+        watermarks.push(wait_for_replica(&site, &server.dir.join("data"))?);
+    }
+
+    let loss = || {
+        servers[0].stop()?;
+        // This needs eu-1, which therefore has it.
+        let revision = eventually("a write with two voters", || write(&site, BANK, "backed-up"))?;
+        servers[1].stop()?;
+        Ok(revision)
+    };
+    Box::pin(check_repair(&site, "the replica on eu-1", loss)).await?;
+
+    // Together, the former voters are a quorum of the generation that has ended.
+    for server in &mut servers {
+        server.start(&site)?;
+    }
+    eventually("the erasures", || watermarks.iter().all(|file| !file.exists()))?;
+    step(&site, "store-group update eu-local --voters eu-2,eu-3")?;
+    wait_for_text("repaired", || site.kubectl(BANK, "get configmaps"))?;
+    eventually("a write", || write(&site, BANK, "returned"))?;
+
+    drop(servers);
+    site.finish()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_is_repaired_from_its_learner_and_stays_in_its_region() -> Result<()> {
+    let site = Installation::up()?;
+    let server = join_eu(&site, "eu-2", 4)?;
+    step(
+        &site,
+        "store-group create eu-local --region eu --voters eu-2 --learner us-1",
+    )?;
+    create_bank(&site)?;
+
+    let loss = || {
+        let revision = write(&site, BANK, "backed-up")?;
+        wait_for_learner(&site, revision)?;
+        drop(server);
+        refused(
+            &site,
+            "server remove eu-2 --no-wait",
+            "hanse store-group repair eu-local",
+        )?;
+        Ok(revision)
+    };
+    Box::pin(check_repair(&site, "the replica on us-1", loss)).await?;
+
+    wait_for_learner(&site, write(&site, BANK, "replicated")?)?;
+    step(&site, "server remove eu-2")?;
+    site.finish()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_without_a_replica_is_repaired_from_its_scheduled_backup() -> Result<()> {
+    let site = Installation::up()?;
+    step(&site, "store-group create eu-local --region eu")?;
+    create_bank(&site)?;
+    write(&site, BANK, "backed-up")?;
+    site.hanse(&["backup", "schedule", LEAP_DAY])?;
+    wait_for_text("Completed", || site.hanse("backup list --store-group eu-local"))?;
+
+    // The only replica moves to a server that the installation does not depend on.
+    let server = join_eu(&site, "eu-2", 4)?;
+    let watermark = wait_for_replica(&site, &site.region_dir("eu").join("server"))?;
+    step(&site, "store-group update eu-local --voters eu-2")?;
+    eventually("the erasure", || !watermark.exists())?;
+
+    let loss = || {
+        let revision = eventually("a write", || write(&site, BANK, "lost"))?;
+        drop(server);
+        Ok(revision)
+    };
+    Box::pin(check_repair(&site, "the backup", loss)).await?;
+    site.finish()
+}
+
+#[test]
+fn recovery_leaves_a_group_on_another_survivor_intact() -> Result<()> {
+    let site = Installation::up()?;
+    let mut server = join_eu(&site, "eu-2", 4)?;
+    step(&site, "store-group create eu-local --region eu --voters eu-2")?;
+    create_bank(&site)?;
+    let seen = write(&site, BANK, "kept")?;
+
+    // A leader is never behind eu-2, which would be the server to recover.
+    step(&site, "server leader-preference us --group management")?;
+    wait_for_text("us", || site.leader(0))?;
+    for region in ["eu", "ap", "us"] {
+        site.process("server", region)?.kill()?;
+    }
+
+    let output = site.run("hanse server recover --yes --config h/regions/us/server.toml 2>&1")?;
+    ensure!(output.contains("keeps eu-2") && !output.contains("repair"), "{output}");
+    step(&site, "start us")?;
+    site.wait_for("hanse server list | grep 'eu-2 .*Online'")?;
+
+    ensure!(eventually("a write", || write(&site, BANK, "recovered"))? > seen);
+    wait_for_text("kept", || site.kubectl(BANK, "get configmaps"))?;
+    wait_for_group(&site, "its first generation", |status| {
+        status["leader"] == "eu-2" && status["generation"].is_null() && status["cutOffSince"].is_null()
+    })?;
+    ensure!(server.exit_log().is_err(), "eu-2 has stopped");
+
+    drop(server);
     site.finish()
 }
 
@@ -289,26 +438,22 @@ fn regional_group_is_restored_after_each_of_two_recoveries() -> Result<()> {
     step(&site, "create bank --region us --store regional --simulated-nodes 0")?;
     step(&site, "connect bank")?;
     write(&site, BANK, "backed-up")?;
-    let (_, id) = site.store_group("bank")?;
     step(&site, "backup create us.backup --no-encrypt --store-group us-local")?;
     site.process("server", "us")?.kill()?;
 
     let config = site.region_dir("eu").join("server.toml").display().to_string();
-    let watermark = site.region_dir("eu").join(format!("server/raft/log-group-{id}.note"));
     for round in 0..2 {
         site.process("server", "eu")?.kill()?;
         step(&site, &format!("server recover --yes --config {config}"))?;
         step(&site, "start eu")?;
         wait_for_voters(&site, &["eu-1"])?;
 
-        // The survivor holds the empty group until its own server has joined, and then erases its replica.
-        let _server = join_us(&site, &format!("us-{round}"))?;
-        eventually("the group on its own server", || {
-            let status = site.json("store-group get us-local")?["status"].take();
-            ensure!(status["leader"] == "us-1" && status["members"][1].is_null(), "{status}");
-            Ok(())
+        let no_server = "region us has no running server";
+        eventually("the refusal", || {
+            refused(&site, "store-group repair us-local --yes", no_server)
         })?;
-        eventually("the erasure", || !watermark.exists())?;
+        let _server = join_us(&site, &format!("us-{round}"))?;
+        repair(&site, "us-local", "no data")?;
 
         step(&site, "backup restore us.backup --store-group us-local --yes")?;
         wait_for_restored_data(&site, BANK)?;

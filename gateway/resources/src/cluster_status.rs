@@ -1,7 +1,8 @@
 //! The interface to the live status and the membership of the servers. The `server` crate implements it.
 
 use async_trait::async_trait;
-use hanse_api::fleet::Server;
+use hanse_api::fleet::repair_choice::RepairOffer;
+use hanse_api::fleet::{Server, StoreGroup};
 use hanse_state::StoreError;
 use hanse_state::objects::Objects;
 
@@ -42,6 +43,14 @@ pub trait ClusterStatus: Send + Sync + 'static {
     /// Asks the server `name` to end its region's autonomy. Returns true if it confirms that within a few seconds.
     async fn end_autonomy(&self, _name: &str) -> bool {
         false
+    }
+    /// Asks every running server what it has of a regional store group.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason, with a remedy, if a running server does not say.
+    async fn repair_offers(&self, _group: &StoreGroup) -> Result<Vec<RepairOffer>, String> {
+        Ok(Vec::new())
     }
     /// Permanently removes the server with this name and ID, and deletes its object through `objects`. Idempotent.
     ///

@@ -10,7 +10,7 @@ use crate::kinds::access::{access_review, deleted_project, members, scoped_token
 use crate::kinds::confirmation::deletion_plan;
 use crate::kinds::fleet::cluster::agent_revocation;
 use crate::kinds::fleet::placement::{drain, moves};
-use crate::kinds::fleet::{installation, server, write_off};
+use crate::kinds::fleet::{installation, server, store_repair, write_off};
 use crate::kinds::nodes::{token, views};
 use crate::kinds::services::{cost, snapshot_restore};
 use crate::kinds::special::ALL;
@@ -46,6 +46,7 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
         || views::is_log(info)
         || drain::is_drain_plan(info)
         || write_off::handles(info)
+        || store_repair::handles(info)
         || server::subresources::handles(info)
         || is_provider_test(info)
         || find(info).is_some()
@@ -227,6 +228,8 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<
         ["clusters", "members", "get"] => Box::pin(members::of_cluster(context, request)),
         ["regions", "drainplan", "get"] => Box::pin(drain::plan(context, request)),
         ["regions", "writeoff", "create"] => Box::pin(write_off::create(context, request)),
+        ["storegroups", "repair", "create"] => Box::pin(store_repair::create(context, request)),
+        ["storegroups", "repairplan", "get"] => Box::pin(store_repair::get_plan(context, request)),
         ["costreports", ..] => Box::pin(cost::report(context, request)),
         ["gpucapacities", ..] => Box::pin(views::gpu_capacities(context, request)),
         ["selves", ..] => Box::pin(self_review::serve(context, request)),

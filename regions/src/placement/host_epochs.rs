@@ -67,6 +67,8 @@ impl Reconciler for RestoredEpochs {
 /// Gives each tenant cluster a new epoch on its current host, and fences all earlier ones. Deleted tenant clusters
 /// that can be restored get one too. No controller may run meanwhile, and an interrupted call must be repeated.
 ///
+/// `tenants` has only the multi-region groups. For a regional one, the servers' check of the host rejects old epochs.
+///
 /// Returns the tenant clusters, as `namespace/name`, whose key space the lost majority had already dropped.
 ///
 /// # Errors
@@ -85,8 +87,8 @@ pub async fn raise_all(objects: &Objects, tenants: &dyn KeySpaces, now: Timestam
             let group = tenants.in_group(hanse_state::GroupId(store.spec.group_id()));
             match group.set_fence(&store.spec.tenant, store.spec.epochs.current()).await {
                 Err(StoreError::Fenced { .. }) => dropped.push(format!("{}/{}", store.key.namespace, store.key.name)),
-                // The lost majority had created the key space.
-                Err(StoreError::NotOwner { .. }) => {}
+                // The lost majority had created the key space, or its group is regional.
+                Err(StoreError::NotOwner { .. } | StoreError::NoLeader) => {}
                 outcome => outcome?,
             }
             objects.commit(vec![store.update()?]).await?;

@@ -7,7 +7,7 @@
 //! **Guarantees.** A copy is erased only if a consistent read, which follows the listing of the copy, has found no
 //! store that uses the group for that key space. The group ignores the command if a later migration has begun there.
 //! A sealed copy is complete, so it also stays until the group that owns the key space has confirmed that it has the
-//! data. If a promotion has lost that data, the migration is resumed as an abandoned one, so the copy serves again.
+//! data. If a repair has lost that data, the migration is resumed as an abandoned one, so the copy serves again.
 //!
 //! The copy in the target of an abandoned migration may be active, so only its record in `StoreGroupIds` reveals it.
 

@@ -89,7 +89,7 @@ pub(crate) struct Step {
 enum Advance {
     Made(Progress),
     Finished,
-    /// The source has erased the data, and the target has since been replaced by a learner without it.
+    /// The source has erased the data, and the target has since been repaired without it.
     Lost,
     Failed(StoreError),
 }
@@ -212,7 +212,7 @@ async fn advance(ctx: &StepCtx, step: &Step) -> Result<Advance, StoreError> {
             migration.finish().await
         };
         match finished {
-            // A promoted learner has missed the activation.
+            // The repaired target has missed the activation.
             Err(StoreError::MigrationRejected(_)) => {}
             result => return result.map(|()| Advance::Finished),
         }
@@ -255,7 +255,7 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
         .local()
         .get_opt(name)
         .await?;
-    // The promotion of the target's learner undoes the switch.
+    // A repair of the target undoes the switch.
     let is_as_planned = |spec: &TenantStoreSpec| {
         let is_switched = spec.group_id() == step.migration.target;
         spec.migration == Some(step.migration) && is_switched == step.is_switched

@@ -317,14 +317,14 @@ async fn move_ends_without_a_source_that_fails_after_the_activation() {
 }
 
 #[tokio::test]
-async fn sealed_copy_serves_again_if_a_promotion_has_lost_the_data() {
+async fn sealed_copy_serves_again_if_a_repair_has_lost_the_data() {
     let mut sim = upgraded().await;
     let tenant = lose_source_after_the_activation(&sim).await;
     sim.start_registry("eu", LOCAL);
     sim.advance(Duration::from_secs(20)).await;
     assert!(sim.store("shop").await.unwrap().spec.delegation.is_some());
 
-    // The promotion of a learner that had not received the key space closes it with this ID.
+    // A repair from a replica that had not received the key space closes it with this ID.
     let lose = RestoreSpace {
         id: u64::MAX,
         step: 0,

@@ -78,7 +78,7 @@ impl Reconciler for RegistryRecords {
             let record = records
                 .extract_if(.., |record| record.spec.group == group.status.id)
                 .next();
-            // A group changes its region when its learner is promoted, which may lack the latest writes.
+            // A group changes its region in a repair, after which it may lack the latest writes.
             if record
                 .as_ref()
                 .is_none_or(|record| record.spec.region != group.spec.region)

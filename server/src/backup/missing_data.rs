@@ -1,10 +1,11 @@
 //! Reports which store groups and tenant clusters wait for a restore, and with which command.
 //!
 //! The leader of each group derives `restoreCommand` in their statuses from its closed key spaces. That covers every
-//! cause: a restored or recovered installation, and a learner that lacked a tenant.
+//! cause: a restored or recovered installation, and a repair whose source lacked a tenant.
 
 use super::closed;
 use hanse_api::fleet::StoreGroup;
+use hanse_api::fleet::store_repair::repair_command;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_base::clock::SharedClock;
 use hanse_base::supervisor::error_chain;
@@ -60,7 +61,13 @@ async fn report_group(node: &Node, objects: &Objects, group: &StoreGroup) -> Res
     let members = objects.api().local().select(is_member).await?;
     let names = |tenants: &[Stored<_>]| Vec::from_iter(tenants.iter().map(|tenant| closed::full_name(tenant)));
     let waiting = names(&waiting);
-    let commands = commands(group.name(), &names(&members), &waiting);
+    let mut commands = commands(group.name(), &names(&members), &waiting);
+    if group.status.active_repair().is_some() {
+        // The repair restores them by itself, and its command shows the progress.
+        for command in commands.values_mut() {
+            *command = repair_command(group.name());
+        }
+    }
 
     // The group is marked first and cleared last, so that the next leader finishes an interrupted pass.
     if let Some(command) = waiting.first().and_then(|name| commands.get(name)) {

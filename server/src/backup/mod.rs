@@ -4,13 +4,14 @@
 //! - `forward` fetches a backup from another server. `ownership` gives each restored key space one owner.
 //! - [`storage`] opens the directory or bucket for snapshots, to which `scheduled` also writes backups.
 //! - `closed` finds the tenant clusters whose key spaces are closed until they are restored, and `missing_data`
-//!   reports them.
+//!   reports them. `refill` restores them from a scheduled backup, after the repair of their group.
 
 mod closed;
 mod forward;
 pub(crate) mod missing_data;
 pub mod online;
 pub(crate) mod ownership;
+pub(crate) mod refill;
 pub mod restore;
 pub(crate) mod scheduled;
 pub mod storage;

@@ -159,7 +159,7 @@ impl LiveBackups {
     }
 
     /// Checks that a tenant's data may pass through this server, and into the current replicas of its group. A
-    /// recovered group can still be on other servers than its own.
+    /// repaired group can still be on other servers than its own.
     async fn check_residency(&self, tenant: &str) -> Result<(), ObjectError> {
         let id = self.group_of(tenant).await?;
         let groups = ownership::store_groups(self.engine.as_ref()).map_err(store_error)?;

@@ -1,27 +1,34 @@
-//! Gives every key space exactly one owner after a restore, a recovery or a promotion.
+//! Gives every key space exactly one owner after a restore, a recovery or a repair.
 //!
 //! Groups have no common point in time, so each may have stopped at another step of a migration. The newest complete
 //! copy wins. A key space without one stays closed until it is restored, and is never served empty.
 
-use hanse_api::fleet::TenantStore;
-use hanse_api::fleet::store_group::{BUILT_IN_ID, StoreGroup};
+use hanse_api::fleet::store_group::{BUILT_IN_ID, StoreGroup, StoreGroupIds};
+use hanse_api::fleet::store_repair::repair_command;
+use hanse_api::fleet::{TenantStore, TenantStoreSpec};
 use hanse_api::json;
-use hanse_api::kinds::{KindName, RETAINED_STORES, STORE_GROUPS, TENANT_STORES};
+use hanse_api::kinds::{KindName, RETAINED_STORES, STORE_GROUP_IDS, STORE_GROUPS, TENANT_STORES};
 use hanse_base::BoxError;
-use hanse_consensus::identity::stored_groups;
-use hanse_consensus::recovery::survivor::begin_generation;
-use hanse_consensus::{GroupId, Member, NodeId};
-use hanse_state::backup::copies::{self, Part};
+use hanse_consensus::GroupId;
+use hanse_state::backup::copies::{self, Part, SpaceCopy};
 use hanse_state::backup::{BackupError, mark_restored};
 use hanse_state::engine::{Reader, SharedEngine};
 use hanse_state::keys::kind_prefix;
 use hanse_state::pb::KeyValue;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
 
-/// Returns the number of promotions of a group, as the consensus layer counts them.
+/// What has become of the regional groups, which neither a restore nor a recovery starts or changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RegionalData {
+    /// They have no replicas, and wait for a repair.
+    Lost,
+    /// They may be running, or be repaired from a replica.
+    Intact,
+}
+
+/// Returns the generation of a group, as the consensus layer counts it.
 pub(crate) fn generation(group: &StoreGroup) -> u16 {
-    u16::try_from(group.status.promotions).unwrap_or(u16::MAX)
+    u16::try_from(group.status.generation).unwrap_or(u16::MAX)
 }
 
 /// Reads objects with their rows. Undecodable ones are skipped, because only a running server can repair them.
@@ -73,6 +80,23 @@ pub(crate) fn store_groups(view: &dyn Reader) -> Result<Vec<StoreGroup>, BackupE
         .collect())
 }
 
+/// Returns the store groups that are on every server, with the built-in one and those that are being created.
+pub(crate) fn multi_region_groups(view: &dyn Reader) -> Result<Vec<GroupId>, BackupError> {
+    let mut ids = vec![GroupId::TENANTS];
+    for (_, group) in read::<StoreGroup>(view, &[STORE_GROUPS])? {
+        if !group.spec.is_regional() && group.status.id > BUILT_IN_ID {
+            ids.push(GroupId(group.status.id));
+        }
+    }
+    Ok(ids)
+}
+
+/// Returns the highest ID that a store group has had.
+pub(crate) fn last_group_id(view: &dyn Reader) -> Result<GroupId, BackupError> {
+    let records = read::<StoreGroupIds>(view, &[STORE_GROUP_IDS])?;
+    Ok(GroupId(records.first().map_or(BUILT_IN_ID, |(_, ids)| ids.spec.last)))
+}
+
 /// Returns true if a key space that belongs in `groups` has left one replica in `view`, and not yet reached another.
 pub(super) fn is_in_transit(view: &dyn Reader, groups: &[GroupId]) -> Result<bool, BackupError> {
     let newest = copies::newest(view, groups)?;
@@ -81,46 +105,33 @@ pub(super) fn is_in_transit(view: &dyn Reader, groups: &[GroupId]) -> Result<boo
     }))
 }
 
-/// Ends all migrations in the stopped store of server `me`, and starts its store groups with `members`. Returns a
-/// warning for each tenant cluster whose data is missing. It is safe to repeat this after an interruption.
-pub(crate) fn settle(
-    engine: &SharedEngine,
-    me: NodeId,
-    members: &BTreeMap<NodeId, Member>,
-) -> Result<Vec<String>, BoxError> {
+/// Gives each key space of the multi-region groups in a stopped store one owner, and ends its migration, unless an
+/// intact regional group has a say in that. Returns a warning for each tenant cluster whose data is missing. It is safe
+/// to repeat this after an interruption.
+pub(crate) fn settle(engine: &SharedEngine, regional_data: RegionalData) -> Result<Vec<String>, BoxError> {
     let groups = store_groups(engine.as_ref())?;
-    let stored = stored_groups(engine)?;
     if groups.is_empty() {
         return Ok(Vec::new());
     }
-
-    let mut local = vec![GroupId::TENANTS];
-    for group in &groups {
-        let id = GroupId(group.status.id);
-        let mut voters = members.clone();
-        // A group whose own servers are all lost waits for them on the others.
-        if members.values().any(|member| group.spec.voters.contains(&member.name)) {
-            voters.retain(|_, member| group.spec.voters.contains(&member.name));
-        }
-
-        if voters.contains_key(&me) {
-            if !stored.contains(&id) {
-                copies::recreate_group(engine, id)?;
-            }
-            begin_generation(engine, id, generation(group), &voters)?;
-            local.push(id);
-        }
-    }
+    let regional_group = |id: u32| groups.iter().find(|one| one.status.id == id && one.spec.is_regional());
 
     let mut warnings = Vec::new();
+    let local = multi_region_groups(engine.as_ref())?;
     let newest = copies::newest(engine.as_ref(), &local)?;
     for (row, mut store) in tenant_stores(engine.as_ref())? {
         let spec = &mut store.spec;
         // A deposed controller can leave an empty key space in any group.
         let copy = newest.get(&spec.tenant).copied().flatten();
         let copy = copy.filter(|copy| copy.has_rows || spec.group_ids().any(|id| id == copy.group.0));
-        let owner = copy.map_or(GroupId(spec.group_id()), |copy| copy.group);
 
+        let is_regional = spec.group_ids().any(|id| regional_group(id).is_some());
+        let has_taken_over = copy.is_some_and(|copy| has_arrived_since(copy, &row));
+        if regional_data == RegionalData::Intact && is_regional && !has_taken_over {
+            seal_copies(engine, &local, spec, copy)?;
+            continue;
+        }
+
+        let owner = copy.map_or(GroupId(spec.group_id()), |copy| copy.group);
         let mut is_missing = !local.contains(&owner);
         for group in local.iter().copied() {
             let part = if group == owner { Part::Owner } else { Part::None };
@@ -135,16 +146,14 @@ pub(crate) fn settle(
         }
 
         if is_missing {
-            let regional = groups
-                .iter()
-                .find(|group| group.status.id == owner.0 && group.spec.is_regional());
             let namespace = store.metadata.namespace.as_deref().unwrap_or_default();
             let name = store.name();
-            let flag = regional.map_or(format!("--tenant {name}"), |group| {
-                format!("--store-group {}", group.name())
-            });
+            let command = match regional_group(owner.0) {
+                Some(group) => repair_command(group.name()),
+                None => format!("hanse backup restore FILE --tenant {name}"),
+            };
             warnings.push(format!(
-                "{namespace}/{name} has no data, and is unavailable until `hanse backup restore FILE {flag}`"
+                "{namespace}/{name} has no data, and is unavailable until `{command}`"
             ));
         }
     }
@@ -153,8 +162,34 @@ pub(crate) fn settle(
     Ok(warnings)
 }
 
-/// Brings the stopped replica of a promoted learner in line with the TenantStores, and makes its clients list again.
-pub(crate) fn settle_promoted(engine: &SharedEngine, group: GroupId) -> Result<(), BoxError> {
+/// Returns true if `copy` is the result of a migration that the TenantStore in `row` does not know of. The number of a
+/// migration is the revision that the TenantStore had just before it.
+fn has_arrived_since(copy: SpaceCopy, row: &KeyValue) -> bool {
+    copy.is_settled && copy.migration >= row.mod_revision.unsigned_abs()
+}
+
+/// Keeps the `local` groups from serving a key space that a regional group may be serving. Their newest `copy` stays as
+/// a sealed one, which the controllers erase or reopen once they have asked that group.
+fn seal_copies(
+    engine: &SharedEngine,
+    local: &[GroupId],
+    spec: &TenantStoreSpec,
+    copy: Option<SpaceCopy>,
+) -> Result<(), BackupError> {
+    for group in local.iter().copied() {
+        let part = match (spec.migration, copy) {
+            (Some(migration), _) if migration.target == group.0 => continue,
+            (Some(migration), _) if migration.source == group.0 => Part::Source(migration.number),
+            (_, Some(copy)) if copy.group == group => Part::Source(copy.migration),
+            _ => Part::None,
+        };
+        copies::assign(engine, group, &spec.tenant, part, spec.epochs.current(), spec.limits)?;
+    }
+    Ok(())
+}
+
+/// Brings the stopped replica of a repaired group in line with the TenantStores, and makes its clients list again.
+pub(crate) fn settle_repaired(engine: &SharedEngine, group: GroupId) -> Result<(), BoxError> {
     for (_, TenantStore { spec, .. }) in tenant_stores(engine.as_ref())? {
         let part = match spec.migration {
             Some(migration) if migration.target == group.0 => continue,
@@ -163,9 +198,9 @@ pub(crate) fn settle_promoted(engine: &SharedEngine, group: GroupId) -> Result<(
             None => Part::Owner,
         };
         if copies::assign(engine, group, &spec.tenant, part, spec.epochs.current(), spec.limits)? {
-            tracing::error!(
+            tracing::warn!(
                 tenant = spec.tenant,
-                "the learner has no copy of a tenant cluster; restore or delete it"
+                "a repaired group starts without the data of a tenant cluster"
             );
         }
     }
@@ -207,13 +242,51 @@ mod tests {
         })
     }
 
+    /// Adds the multi-region groups 2 and 3, and the regional group 4.
+    fn add_groups(engine: &SharedEngine) {
+        for (id, class) in [(2, "MultiRegion"), (3, "MultiRegion"), (4, "Regional")] {
+            let group = format!(r#"{{"spec": {{"class": "{class}"}}, "status": {{"id": {id}, "established": true}}}}"#);
+            let key = object_key(&STORE_GROUPS, "", &id.to_string());
+            apply(engine, 0, "", put(key, group));
+        }
+    }
+
+    #[test]
+    fn recovery_serves_no_copy_that_a_regional_group_may_have_replaced() {
+        let moving = r#""group": 2, "migration": {"number": 1, "source": 2, "target": 4}"#;
+        // Group 2 has an active copy with this number. The revision of the TenantStore is below 1,000.
+        for (case, fields, number, owner, is_served) in [
+            ("the replica lacks a move", r#""group": 4"#, 1, 4, false),
+            ("the target may have taken over", moving, 1, 2, false),
+            ("the registry lacks a move", r#""group": 4"#, 1000, 2, true),
+        ] {
+            let engine: SharedEngine = Arc::new(MemoryEngine::new());
+            add_groups(&engine);
+            let store = format!(r#"{{"spec": {{"tenant": "shop", {fields}}}}}"#);
+            apply(&engine, 0, "", put(object_key(&TENANT_STORES, "p", "shop"), store));
+            for action in [Action::Create(CreateSpace::default()), Action::Unpin(Step {})] {
+                let action = Some(action);
+                let change = Op::ChangeSpace(Box::new(ChangeSpace { number, action }));
+                apply(&engine, 2, "shop", change);
+            }
+            apply(&engine, 2, "shop", put("key".into(), "value".into()));
+
+            for _ in 0..2 {
+                assert!(settle(&engine, RegionalData::Intact).unwrap().is_empty(), "{case}");
+                let stores = tenant_stores(engine.as_ref()).unwrap();
+                assert_eq!(stores[0].1.spec.group_id(), owner, "{case}");
+
+                let machine = open(&engine, 2);
+                assert_eq!(machine.check_open(&Access::tenant("shop")).is_ok(), is_served, "{case}");
+                assert_eq!(machine.describe("shop").unwrap().live_keys, 1, "{case}");
+            }
+        }
+    }
+
     #[test]
     fn restored_key_space_has_one_complete_owner_or_stays_closed() {
         let [old, new] = [(); 2].map(|()| Arc::new(MemoryEngine::new()) as SharedEngine);
-        for id in 2..=4 {
-            let group = format!(r#"{{"status": {{"id": {id}, "established": true}}}}"#);
-            apply(&old, 0, "", put(object_key(&STORE_GROUPS, "", &id.to_string()), group));
-        }
+        add_groups(&old);
         // The registry has seen `shop` arrive in group 3, whose replica is still importing. Group 4 is not backed up.
         for (name, group) in [("shop", 3), ("bank", 4)] {
             let store = format!(r#"{{"spec": {{"tenant": "{name}", "group": {group}}}}}"#);
@@ -252,7 +325,11 @@ mod tests {
 
         restore_engine(&new, file.as_slice()).unwrap();
         for _ in 0..2 {
-            assert_eq!(settle(&new, 1, &[(1, Member::default())].into()).unwrap().len(), 1);
+            let warnings = settle(&new, RegionalData::Lost).unwrap();
+            assert!(warnings.len() == 1 && warnings[0].contains("store-group repair"));
+            copies::recreate_group(&new, GroupId(4)).unwrap();
+            settle_repaired(&new, GroupId(4)).unwrap();
+
             let check = |group, tenant: &str| open(&new, group).check_open(&Access::tenant(tenant));
             assert!(check(2, "shop").is_ok() && check(3, "shop").is_err());
             assert_eq!(open(&new, 2).describe("shop").unwrap().live_keys, 1);

@@ -172,7 +172,7 @@ fn build(config: &ServerConfig, dir: &Path, input: Box<dyn Read>, path: &Path) -
     }
 
     super::ownership::expire_epochs_and_keys(&engine).map_err(|error| ServerError::component("the store", error))?;
-    let warnings = super::ownership::settle(&engine, config.id, &members);
+    let warnings = super::ownership::settle(&engine, super::ownership::RegionalData::Lost);
     Ok(RestoreSummary {
         warnings: warnings.map_err(|error| ServerError::component("the store", error))?,
         summary: filled.summary,

@@ -1,18 +1,14 @@
-//! Hands the StoreGroup objects to the consensus node, and completes the creation and promotion of groups.
+//! Hands the StoreGroup objects to the consensus node, and completes the creation of groups.
 
 use crate::backup::ownership;
 use crate::changes::Changes;
-use hanse_api::fleet::store_group::{BUILT_IN_ID, IDS_NAME, StoreGroup, StoreGroupIds, complete_promotion};
-use hanse_api::fleet::{MigrationPhase, RegionalRegistry, TenantStore};
+use hanse_api::fleet::store_group::{BUILT_IN_ID, IDS_NAME, StoreGroup, StoreGroupIds};
 use hanse_api::kinds::{STORE_GROUP_IDS, STORE_GROUPS};
-use hanse_api::tenants::VirtualClusterInstance;
-use hanse_base::BoxError;
 use hanse_base::clock::SharedClock;
 use hanse_base::supervisor::error_chain;
 use hanse_consensus::{GroupId, GroupMembers, GroupSpec, Node};
-use hanse_state::engine::SharedEngine;
 use hanse_state::key_spaces::require_ownership;
-use hanse_state::objects::{ObjectError, Objects, Op, Stored, retry_on_conflict};
+use hanse_state::objects::{ObjectError, Objects, Stored};
 use hanse_state::{Role, Store as _};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -24,8 +20,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// This server's part in the life of store groups.
 pub(crate) struct StoreGroups {
-    pub(crate) server: String,
-    pub(crate) region: String,
     pub(crate) node: Node,
     pub(crate) objects: Objects,
     pub(crate) clock: SharedClock,
@@ -44,7 +38,12 @@ fn spec_of(group: &StoreGroup) -> GroupSpec {
         } else {
             GroupMembers::Mirror
         },
-        founder: group.status.founder,
+        // A founder that was restored without its replica must not start the group again, with no key spaces.
+        founder: if group.status.established {
+            0
+        } else {
+            group.status.founder
+        },
         generation: ownership::generation(group),
     }
 }
@@ -107,7 +106,7 @@ impl StoreGroups {
                 if let Err(error) = self.advance(group).await {
                     tracing::warn!(
                         name,
-                        error = error_chain(&*error),
+                        error = error_chain(&error),
                         "cannot update a store group; will retry"
                     );
                     self.clock.sleep(RETRY_INTERVAL).await;
@@ -122,35 +121,12 @@ impl StoreGroups {
         }
     }
 
-    async fn advance(&self, mut group: Stored<StoreGroup>) -> Result<(), BoxError> {
+    async fn advance(&self, mut group: Stored<StoreGroup>) -> Result<(), ObjectError> {
         let id = GroupId(group.status.id);
         if !group.status.established && self.leads_all_voters(&group) {
             group.status.established = true;
             self.objects.commit(vec![group.update()?]).await?;
             tracing::info!(name = group.key.name, %id, "a store group is established");
-        } else if group.spec.promote_learner && group.spec.learner == self.server {
-            if self.node.store(id).is_none() {
-                // The request must not take effect later, when the voters have returned and sent a copy.
-                group.spec.promote_learner = false;
-                self.objects.commit(vec![group.update()?]).await?;
-                return Err("the promotion was cancelled, because this learner has no copy of the group".into());
-            }
-
-            self.fence_tenants(id).await?;
-            complete_promotion(&mut group, &self.region);
-            group.status.promoted = self.node.id();
-            self.objects.commit(vec![group.update()?]).await?;
-            tracing::warn!(name = group.key.name, %id, "this learner becomes the only voter of a store group");
-        } else if group.status.promoted == self.node.id() {
-            // This server may have handed the group back since, and erased its replica.
-            let generation = ownership::generation(&group);
-            let live = self.node.group_statuses().await;
-            if live.get(&id).is_some_and(|status| status.generation >= generation) {
-                return Ok(());
-            }
-
-            let prepare = move |engine: &SharedEngine| ownership::settle_promoted(engine, id);
-            self.node.promote_group(id, generation, prepare).await?;
         }
         Ok(())
     }
@@ -173,62 +149,5 @@ impl StoreGroups {
             .store(id)
             .is_some_and(|store| store.status().role == Role::Leader);
         leads && !actual.joint && expected.all(|(id, _)| actual.voters.contains(id))
-    }
-
-    /// Gives the tenants of a group new host epochs, and aborts their migrations, which may rely on lost writes.
-    async fn fence_tenants(&self, group: GroupId) -> Result<(), ObjectError> {
-        let uses_group = |store: &TenantStore| store.spec.group_ids().any(|id| id == group.0);
-        for store in self.objects.api().select(uses_group).await? {
-            // Once their registry is void, the `delegations` controller writes the same records.
-            retry_on_conflict(|| self.fence_tenant(group, &store.key.namespace, &store.key.name)).await?;
-        }
-        Ok(())
-    }
-
-    async fn fence_tenant(&self, group: GroupId, namespace: &str, name: &str) -> Result<(), ObjectError> {
-        let stores = self.objects.api::<TenantStore>().within(namespace);
-        let stored = stores.get_opt(name).await?;
-        let Some(mut store) = stored.filter(|store| store.spec.group_ids().any(|id| id == group.0)) else {
-            return Ok(());
-        };
-
-        let mut ops = Vec::new();
-        if store.spec.group_id() == group.0 {
-            ops.extend(self.void_registry(&store).await?);
-            store.spec.epochs.advance_after_loss(self.clock.wall());
-        }
-
-        if let Some(migration) = store.spec.migration {
-            // The learner may lack its activation. If it has it, the abort completes the migration instead.
-            if migration.target == group.0 {
-                store.spec.group = Some(migration.source);
-            }
-            let tenants = self.objects.api::<VirtualClusterInstance>();
-            if let Some(mut tenant) = tenants.within(&store.key.namespace).get_readable(store.name()).await?
-                && let Some(shown) = &mut tenant.status.store.migration
-            {
-                shown.phase = MigrationPhase::Aborting;
-                ops.push(tenant.update()?);
-            }
-        }
-        ops.push(store.update()?);
-        self.objects.commit(ops).await.map(drop)
-    }
-
-    /// Returns the operation that voids the regional registry which writes the epochs of `store`, if one does. Its
-    /// voters may return, and would then replace a new epoch with their own.
-    async fn void_registry(&self, store: &TenantStore) -> Result<Option<Op>, ObjectError> {
-        let Some(delegation) = store.spec.delegation else {
-            return Ok(None);
-        };
-        let name = delegation.group.to_string();
-        let stored = self.objects.api::<RegionalRegistry>().get_opt(&name).await?;
-        let Some(mut registry) = stored.filter(|registry| registry.spec.generation == delegation.generation) else {
-            return Ok(None);
-        };
-
-        hanse_nodes::keep_unclaimed_machines(&self.objects).await?;
-        registry.spec.raise(self.clock.wall());
-        Ok(Some(registry.update()?))
     }
 }

@@ -112,6 +112,7 @@ pub async fn run(
         signer: Arc::clone(&signer),
         backups: Arc::clone(&backups),
         keyring: rotation,
+        offers: startup.start_repairs(&engine, &storage),
         engine,
     })?;
 

@@ -199,7 +199,7 @@ impl TenantEtcd {
 
     fn services(&self, group: u32, store: Arc<dyn Store>) -> Services {
         let mut local = self.local.lock();
-        // A promotion replaces the store of a group.
+        // A repair replaces the store of a group.
         if let Some((_, services)) = local.get(&group).filter(|(served, _)| Arc::ptr_eq(served, &store)) {
             return services.clone();
         }

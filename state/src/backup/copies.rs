@@ -13,16 +13,17 @@ use crate::mvcc::space::DROPPED_FENCE;
 use crate::mvcc::stage::after_restore;
 use crate::pb::KeyValue;
 use crate::pb::command::{Owner, Ownership};
-use hanse_meta::StoreLimits;
+use hanse_meta::{StoreLimits, Timestamp};
 use std::collections::BTreeMap;
 
 /// A complete copy of a key space. A newer copy compares greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SpaceCopy {
     is_live: bool,
-    migration: u64,
+    /// Number of its latest migration.
+    pub migration: u64,
     /// False at the source of a migration.
-    is_settled: bool,
+    pub is_settled: bool,
     /// True unless it is empty.
     pub has_rows: bool,
     /// The group that has it.
@@ -161,6 +162,28 @@ pub fn assign(
     engine.write(batch, false)?;
 
     Ok(record.restore.is_some_and(|restore| restore.id == AWAITING_RESTORE))
+}
+
+/// The last command that a replica has applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LastWrite {
+    /// The revision of the group after it.
+    pub revision: i64,
+    /// Time at which it was proposed, or `None` if there has been no command.
+    pub time: Option<Timestamp>,
+}
+
+/// Returns the last command that the replica of `group` has applied, whether or not it runs.
+///
+/// # Errors
+///
+/// Returns an error if the engine cannot be read.
+pub fn last_write(view: &dyn Reader, group: GroupId) -> Result<LastWrite, BackupError> {
+    let head = group_head(view, group)?;
+    Ok(LastWrite {
+        revision: head.revision,
+        time: (head.clock_millis > 0).then(|| Timestamp::from_millis(head.clock_millis)),
+    })
 }
 
 /// Starts a lost group again without key spaces, at a revision that is higher than those in its backups.

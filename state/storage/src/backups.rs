@@ -137,6 +137,12 @@ impl Catalog {
         latest.map_or(&[], |entry| &entry.description.contents.tenants)
     }
 
+    /// Returns the IDs of the tenants in the backup `name`. There are none if it does not exist.
+    pub fn tenants_of(&self, name: &str) -> &[String] {
+        let found = self.entries.iter().find(|entry| entry.backup.name == name);
+        found.map_or(&[], |entry| &entry.description.contents.tenants)
+    }
+
     fn latest(&self) -> Option<&Entry> {
         self.entries.iter().rfind(|entry| entry.backup.is_complete())
     }
@@ -259,7 +265,11 @@ impl Catalog {
     }
 
     /// Reads a backup to its end, and records the result.
-    async fn verify(&mut self, name: &str) -> Result<(), StorageError> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the storage fails. A damaged file is not an error, but the `problem` of its backup.
+    pub async fn verify(&mut self, name: &str) -> Result<(), StorageError> {
         let read = async { self.storage.verify(&manifest(&self.storage, name).await?.0).await };
         let problem = match read.await {
             Ok(()) => None,

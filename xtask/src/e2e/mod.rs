@@ -70,7 +70,7 @@ enum Suite {
     Servers,
     /// A rolling upgrade under load, and restores of the backups of earlier builds
     Upgrade,
-    /// Regional store groups, moves between groups, and the promotion of a learner
+    /// Regional store groups, moves between groups, and their repair
     Groups,
     /// Regional tenant clusters keep working while their region is cut off
     Autonomy,

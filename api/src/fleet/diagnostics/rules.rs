@@ -6,6 +6,7 @@ use super::facts::{
 use crate::Timestamp;
 use crate::duration::age;
 use crate::fleet::backup_status::{BackupStatus, INCOMPLETE};
+use crate::fleet::store_repair::repair_command;
 use crate::fleet::store_status::MigrationPhase;
 use crate::fleet::version_skew::Skew;
 use serde::Serialize;
@@ -114,8 +115,11 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     }
     for (name, since) in &facts.cut_off_groups {
         let message = format!("cut off since {since} ({} ago)", age(now.since(*since)));
-        let remedy = "Start its voters or repair the network. If its region is gone, run `hanse region write-off`.";
-        findings.push(Finding::new(Check::Quorum, &format!("store group {name}"), message).fail(remedy));
+        let remedy = format!(
+            "Start its voters or repair the network. If they are lost for good, run `{}`.",
+            repair_command(name)
+        );
+        findings.push(Finding::new(Check::Quorum, &format!("store group {name}"), message).fail(&remedy));
     }
 
     findings.extend(versions(facts));
@@ -223,14 +227,18 @@ fn regional_quorum(name: &str, voters: &[String], servers: &[ServerFacts]) -> Fi
     };
 
     let mut message = format!("{up} of {total} voters are up{state}");
-    let mut remedy = "Start its voters. If they are lost for good, see \"Failures\" in docs/guides/store-groups.md.";
+    let mut remedy = "Start its voters, or replace those that are lost with `hanse store-group update`.";
     if running == total && up < total {
         message = format!("its voters run, but only {up} of {total} have a copy of it{state}");
-        remedy = "Wait until its leader has sent them a copy. If `hanse store-group list` shows no leader, see \
-                  \"Failures\" in docs/guides/store-groups.md.";
+        remedy = "Wait until its leader has sent them a copy.";
     }
+
+    let repair = format!(
+        "Start its voters. If they or their data are lost for good, run `{}`.",
+        repair_command(name)
+    );
     Finding::new(Check::Quorum, &format!("store group {name}"), message)
-        .fail_if(is_stopped, remedy)
+        .fail_if(is_stopped, &repair)
         .warn_if(up < total, remedy)
         .warn_if(total < 3, "Give it three voters with `hanse store-group update`.")
 }
@@ -255,7 +263,7 @@ fn stuck_move(running: &MoveFacts, now: Timestamp) -> Option<Finding> {
     let remedy = if status.phase == MigrationPhase::Aborting || group == target {
         format!(
             "Start the servers of the group that `hanse store-group list` shows as not ready. If {target} is lost for \
-             good, run `hanse region write-off` for its region. See \"Failures\" in docs/guides/store-groups.md."
+             good, run `hanse store-group repair {target}`."
         )
     } else {
         format!(

@@ -103,7 +103,7 @@ fn move_without_progress_is_reported_with_the_remedy_for_its_phase() {
     for (phase, seconds, expected) in [
         ("Copying", 29, None),
         ("Copying", 30, Some("`hanse move shop --project web --abort`")),
-        ("Aborting", 30, Some("`hanse region write-off`")),
+        ("Aborting", 30, Some("`hanse store-group repair ")),
     ] {
         let status = json!({"target": "us", "phase": phase, "progressedAt": "1970-01-01T00:00:00Z"});
         let mut facts = healthy();

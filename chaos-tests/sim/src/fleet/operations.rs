@@ -205,7 +205,7 @@ pub(super) const FAULTS: &[Action] = &actions! {
     bounce_move: 4,
     strand_move: 2,
     write_off: 1,
-    promote: 1,
+    repair: 1,
 };
 
 /// The faults that need the installation to themselves, each with the seconds that it takes.
@@ -940,33 +940,32 @@ async fn strand_move(step: Step) -> Result<()> {
 }
 
 /// Stops a region, as the runbook demands, and has the operator send a request about it to another.
-async fn abandon(region: usize, method: Method, path: String, body: Value) -> Result<()> {
+async fn abandon<F: Future<Output = Result<Value>>>(region: usize, request: impl FnOnce(Client) -> F) -> Result<()> {
     let _outage = Outage::begin(region)?;
 
     // A region counts as cut off after 15 seconds.
     tokio::time::sleep(Duration::from_secs(20)).await;
     fleet(|fleet| fleet.has_lost_region = true);
-    let operator = Client::operator((region + 1) % REGIONS);
-    let response = operator.send(method, &path, &body).await;
+    let outcome = request(Client::operator((region + 1) % REGIONS)).await;
 
     tokio::time::sleep(Duration::from_secs(5)).await;
-    response.ok().map(drop)
+    outcome.map(drop)
 }
 
 async fn write_off(step: Step) -> Result<()> {
     let region = step.choose(&REGIONAL_GROUPS).voter;
     let path = format!("{HANSE}/regions/{}/writeoff", HOSTS[region]);
-    abandon(region, Method::POST, path, json!({})).await
+    let request = |operator: Client| async move { operator.post(&path, &json!({})).await.ok() };
+    abandon(region, request).await
 }
 
-async fn promote(step: Step) -> Result<()> {
+async fn repair(step: Step) -> Result<()> {
     let group = step.choose(&REGIONAL_GROUPS);
     let path = format!("{HANSE}/storegroups/{}", group.name);
-    abandon(
-        group.voter,
-        Method::PATCH,
-        path,
-        json!({ "spec": { "promoteLearner": true } }),
-    )
-    .await
+    let request = |operator: Client| async move {
+        let plan = operator.get(&format!("{path}/repairplan")).await?;
+        let confirmed = json!({ "spec": { "code": plan["code"] } });
+        operator.post(&format!("{path}/repair"), &confirmed).await.ok()
+    };
+    abandon(group.voter, request).await
 }

@@ -14,7 +14,6 @@ use crate::tenant::Instance;
 use clap::Args;
 use hanse_api::name::check_label;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_base::BoxError;
 use hanse_base::rate_limiter::RateLimiter;
 use hanse_base::supervisor::error_chain;
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -22,7 +21,6 @@ use hanse_local::files;
 use hanse_server::ServerError;
 use hanse_server::backup::restore;
 use hanse_server::backup_file::{BackupError, EncryptingWriter, Passphrase, SpaceSummary, Summary, encrypt};
-use hanse_server::membership::majority_loss::Survivor;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -46,9 +44,6 @@ pub(crate) struct BackupArgs {
     /// Back up this regional store group, which the backup of the installation does not contain
     #[arg(long, value_name = "GROUP", value_parser = flags::parse_name, conflicts_with = "tenant")]
     pub(crate) store_group: Option<String>,
-    /// Read the store group from the data of the stopped server with this configuration
-    #[arg(long, value_name = "FILE", requires = "store_group", conflicts_with_all = ["rate", "tenant"])]
-    pub(crate) config: Option<PathBuf>,
     /// Limit the transfer rate, in MiB per second, to reduce the impact on tenants
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) rate: Option<u32>,
@@ -103,11 +98,7 @@ pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
 
     let mut partial = PartialFile::create(&args.file)?;
     let sink = partial.sink(passphrase.as_ref())?;
-    if let (Some(config), Some(group)) = (&args.config, &args.store_group) {
-        read_stopped_server(app, config, group, sink).map_err(|error| Error::failed(error_chain(&*error)))?;
-    } else {
-        download(app, args, sink).await?;
-    }
+    download(app, args, sink).await?;
     partial.sync()?;
 
     // Verify the data on disk before giving the file its final name.
@@ -118,19 +109,6 @@ pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
     step.done("read back from disk and complete");
 
     print_summary(&app.output, args.output.output, &args.file, &summary, &tenants)
-}
-
-fn read_stopped_server(
-    app: &App,
-    config: &Path,
-    group: &str,
-    mut sink: BackupWriter,
-) -> std::result::Result<(), BoxError> {
-    let server = Survivor::open(config)?;
-    server.back_up(group, &app.clock, &mut |chunk| {
-        sink.write_all(&chunk).map_err(BackupError::Io)
-    })?;
-    Ok(sink.finish()?)
 }
 
 fn exists_error(path: &Path) -> Error {
@@ -167,9 +145,6 @@ pub(crate) type TenantNames = BTreeMap<String, String>;
 /// Fetches the names of the tenant clusters, so that the summary can show them. Fails if the requested one does not
 /// exist.
 async fn tenant_names(app: &App, args: &BackupArgs) -> Result<TenantNames> {
-    if args.config.is_some() {
-        return Ok(TenantNames::new());
-    }
     let management = app.management()?;
     let instances = match &args.tenant {
         Some(name) => vec![

@@ -33,6 +33,7 @@ pub(crate) mod status;
 #[cfg(feature = "server")]
 pub(crate) mod store;
 pub(crate) mod store_group;
+mod store_repair;
 pub(crate) mod support_bundle;
 #[cfg(feature = "server")]
 pub(crate) mod up;

@@ -1,8 +1,9 @@
 //! `hanse store-group`: manages the Raft groups that store the objects of tenant clusters.
 
+use super::store_repair;
 use crate::app::App;
 use crate::client::Served;
-use crate::confirm::{ConfirmArgs, with_losses};
+use crate::confirm::ConfirmArgs;
 use crate::flags::{OutputArgs, TimeoutArgs};
 use crate::objects;
 use crate::output::progress::Step;
@@ -13,7 +14,7 @@ use hanse_api::fleet::store_group::restore_notice;
 use hanse_api::fleet::{MemberRole, StoreClass, StoreGroup, StoreGroupSpec};
 use hanse_api::kinds::STORE_GROUPS;
 use hanse_api::quantity::format_bytes;
-use hanse_local::error::{Error, ErrorClass, Result};
+use hanse_local::error::{Error, Result};
 use std::collections::BTreeSet;
 
 /// The subcommands of `store-group`.
@@ -49,15 +50,12 @@ pub(crate) enum StoreGroupCommand {
         #[command(flatten)]
         members: MemberArgs,
     },
-    /// Make the learner the only voter of a regional store group whose quorum is lost for good
-    Promote {
+    /// Continue a regional store group whose quorum is lost for good, from its newest replica or backup
+    Repair {
         #[command(flatten)]
         group: GroupArgs,
-        /// Withdraw a promotion that the learner has not carried out
-        #[arg(long)]
-        abort: bool,
         #[command(flatten)]
-        confirm: ConfirmArgs,
+        options: RepairArgs,
     },
     /// Delete a store group that has no tenant clusters
     Delete {
@@ -78,6 +76,22 @@ pub(crate) struct GroupArgs {
     no_wait: bool,
     #[command(flatten)]
     timeout: TimeoutArgs,
+}
+
+/// The options of a repair.
+#[derive(Debug, Args)]
+pub(crate) struct RepairArgs {
+    /// Make this server the only voter [default: running servers of the group's region]
+    #[arg(long, value_name = "SERVER")]
+    on: Option<String>,
+    /// Only show the source and what would be lost
+    #[arg(long)]
+    dry_run: bool,
+    /// Withdraw a repair that has not begun, or stop restoring tenant clusters
+    #[arg(long, conflicts_with_all = ["on", "dry_run"])]
+    abort: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// The servers of a regional group.
@@ -140,11 +154,7 @@ pub(crate) async fn run(app: &App, command: &StoreGroupCommand) -> Result<()> {
             api.update_with(&group.name, |new| members.apply(&mut new.spec)).await?;
             finish(app, group, "updated").await
         }
-        StoreGroupCommand::Promote { group, abort: true, .. } => abort_promotion(app, &group.name).await,
-        StoreGroupCommand::Promote { group, confirm, .. } => {
-            promote(app, &group.name, *confirm).await?;
-            finish(app, group, "promoted").await
-        }
+        StoreGroupCommand::Repair { group, options } => Box::pin(repair(app, group, options)).await,
         StoreGroupCommand::Delete { name, confirm } => {
             let loss = "its servers erase their replicas, with any writes of tenant clusters that were moving to it";
             objects::delete::<StoreGroup>(app, name, loss, *confirm).await
@@ -152,74 +162,31 @@ pub(crate) async fn run(app: &App, command: &StoreGroupCommand) -> Result<()> {
     }
 }
 
-/// Shows what a promotion may lose, asks, and requests it.
-async fn promote(app: &App, name: &str, confirm: ConfirmArgs) -> Result<()> {
+/// Shows the plan of a repair, asks, and follows it. A repair that is underway is only followed.
+async fn repair(app: &App, group: &GroupArgs, options: &RepairArgs) -> Result<()> {
     let management = app.management()?;
-    let api = || management.api::<StoreGroup>();
-    let shown = api().require(name).await?;
-    if shown.spec.promote_learner {
-        return Ok(());
+    let name = &group.name;
+    if options.abort {
+        store_repair::abort(&management, name).await?;
+        return app.output.line(&format!("the repair of {name} was aborted"));
     }
 
-    let edit = |group: &mut StoreGroup| {
-        if group.spec != shown.spec {
-            return Err(Error::new(
-                ErrorClass::Conflict,
-                format!("{name} was changed in the meantime"),
-            ));
+    let on = options.on.as_deref().unwrap_or_default();
+    if options.dry_run || !on.is_empty() || !store_repair::is_underway(&management, name).await? {
+        let plan = store_repair::plan(&management, name, on).await?;
+        let description = store_repair::describe(name, &plan);
+        if options.dry_run {
+            return app.output.line(&description);
         }
-        group.spec.promote_learner = true;
-        Ok(true)
-    };
-    // The dry run reports a refusal before the user is asked.
-    api().dry_run(true).try_update_with(name, edit).await?;
 
-    let warning = promotion_warning(&shown);
-    confirm.show_and_ask(app, &warning, "store group", name)?;
-    api().try_update_with(name, edit).await.map(drop)
-}
-
-/// Withdraws the request for a promotion. The learner completes it with a conditional write, so only one succeeds.
-async fn abort_promotion(app: &App, name: &str) -> Result<()> {
-    let withdraw = |group: &mut StoreGroup| {
-        if !group.spec.promote_learner {
-            let voters = group.spec.voters.join(", ");
-            let message = format!("{name} is not waiting for a promotion; its voters are {voters}");
-            return Err(Error::new(ErrorClass::Conflict, message));
-        }
-        group.spec.promote_learner = false;
-        Ok(true)
-    };
-    let api = app.management()?.api::<StoreGroup>();
-    api.try_update_with(name, withdraw).await?;
-    app.output.line(&format!("the promotion of {name} was aborted"))
-}
-
-fn promotion_warning(group: &StoreGroup) -> String {
-    let spec = &group.spec;
-    let status = &group.status;
-    let learner = status.members.iter().find(|member| member.server == spec.learner);
-    let revision = learner.map_or(0, |member| member.revision);
-    let last_write = learner.and_then(|member| member.last_write);
-    let time = objects::cell(last_write.map(|time| format!(" ({time})")));
-
-    let mut losses = vec![
-        format!(
-            "every write of its {} tenant cluster(s) after revision {revision}{time}",
-            status.tenants
-        ),
-        format!(
-            "the replicas on {}, which are erased even if they are newer",
-            spec.voters.join(", ")
-        ),
-    ];
-    for member in status.members.iter().filter(|member| member.revision > revision) {
-        let ahead = member.revision - revision;
-        losses.push(format!("{ahead} revision(s) that {} is known to have", member.server));
+        options.confirm.show_and_ask(app, &description, "store group", name)?;
+        store_repair::request(&management, name, on, &plan).await?;
     }
 
-    let heading = format!("making {} the only voter of {} loses:", spec.learner, group.name());
-    with_losses(&heading, &losses)
+    if !group.no_wait {
+        store_repair::wait(app, name, group.timeout.timeout).await?;
+    }
+    finish(app, group, "repaired").await
 }
 
 /// Waits until a change has taken effect, and reports its `outcome`.
@@ -274,8 +241,6 @@ fn pending(group: &StoreGroup) -> Option<String> {
 
     let reason = if group.metadata.deletion_timestamp.is_some() {
         "it is being deleted"
-    } else if spec.promote_learner {
-        "its learner is being promoted"
     } else if !status.ready {
         status.message.as_str()
     } else if spec.is_regional() && differs {
@@ -352,14 +317,5 @@ mod tests {
         assert_eq!(state(&group(&["eu-1"], "us-1")), "Ready, not redundant");
         assert!(pending(&group(&["eu-1", "eu-2"], "us-1")).is_some());
         assert!(pending(&group(&["eu-1"], "")).is_some());
-    }
-
-    #[test]
-    fn promotion_names_what_the_learner_lacks() {
-        let text = promotion_warning(&group(&["eu-1"], "us-1"));
-        assert!(
-            text.contains("after revision 9") && text.contains("3 revision(s) that eu-1"),
-            "{text}"
-        );
     }
 }

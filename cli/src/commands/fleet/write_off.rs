@@ -1,10 +1,11 @@
 //! `hanse region write-off`: stops waiting for a region that is gone for good.
 
 use crate::app::App;
-use crate::client::ManagementClient;
+use crate::client::{ManagementClient, Served};
 use crate::confirm::{ConfirmArgs, with_losses};
 use crate::{objects, partition};
 use hanse_api::access::Project;
+use hanse_api::fleet::store_repair::repair_command;
 use hanse_api::fleet::{MigrationPhase, Region, StoreGroup};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -26,11 +27,21 @@ pub(super) async fn write_off(app: &App, name: &str, confirm: ConfirmArgs) -> Re
     let warning = with_losses(&heading, &losses(&management, name).await?);
     confirm.show_and_ask(app, &warning, "region", name)?;
 
+    let groups = cut_off_groups(&management, name).await?;
     let path = format!("{}/writeoff", regions.path(name));
     management.post(path, &serde_json::json!({})).await?;
-    app.output
-        .note("to recover the data of its tenant clusters, see \"Failures\" in docs/guides/store-groups.md");
+    for group in groups {
+        let command = repair_command(group.name());
+        app.output
+            .note(&format!("to get its tenant clusters back, run `{command}`"));
+    }
     app.output.line(&format!("{name} written off"))
+}
+
+async fn cut_off_groups(management: &ManagementClient, region: &str) -> Result<Vec<Served<StoreGroup>>> {
+    let mut groups = management.api::<StoreGroup>().list().await?;
+    groups.retain(|group| group.spec.region == region && group.status.cut_off_since.is_some());
+    Ok(groups)
 }
 
 async fn losses(management: &ManagementClient, region: &str) -> Result<Vec<String>> {
@@ -38,8 +49,7 @@ async fn losses(management: &ManagementClient, region: &str) -> Result<Vec<Strin
         "the record of machines that it has created since; look for them at their providers".to_owned(),
         "the service account tokens and client certificates of its tenant clusters, which are revoked".to_owned(),
     ];
-    let mut groups = management.api::<StoreGroup>().list().await?;
-    groups.retain(|group| group.spec.region == region && group.status.cut_off_since.is_some());
+    let groups = cut_off_groups(management, region).await?;
 
     for tenant in management.api::<VirtualClusterInstance>().list().await? {
         let name = format!("{}/{}", objects::project(&tenant.metadata), tenant.name());

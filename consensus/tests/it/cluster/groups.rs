@@ -5,7 +5,8 @@ use super::harness::{Cluster, access, get, open_rocks, patient, put, short_elect
 use super::membership::{add_member, change, wait_for_acknowledged, wait_for_voters};
 use super::rejoin::request_rejoin;
 use hanse_consensus::{
-    ConsensusError, GROUPS, GroupId, GroupMembers, GroupSpec, MembershipChange, MembershipRejection, NodeId, identity,
+    ConsensusError, FirstState, GROUPS, GroupId, GroupMembers, GroupSpec, MembershipChange, MembershipRejection, Node,
+    NodeId, identity,
 };
 use hanse_meta::StoreLimits;
 use hanse_state::{LocalKeySpaces, Store as _, StoreError};
@@ -181,23 +182,21 @@ async fn full_disk_stops_only_the_group_that_depends_on_it() {
 }
 
 #[tokio::test]
-async fn former_voters_cannot_overwrite_a_promoted_learner() {
+async fn former_voters_cannot_overwrite_a_repaired_group() {
     let mut settings = short_timeouts();
     settings.request_timeout = patient().request_timeout;
     let cluster = Cluster::start_linked(3, settings).await;
     create(&cluster, &spec(named(&[1, 2], Some(3)), 1)).await;
     assert_value(&cluster, 3, "first").await;
     cluster.isolate(3, true);
-    let mut promoted = spec(named(&[1, 2, 3], None), 1);
-    promoted.generation = 1;
+    let mut repaired = spec(named(&[1, 2, 3], None), 1);
+    repaired.generation = 1;
     let learner = &cluster.processes[&3];
-    learner.node.set_groups(vec![promoted.clone()], BTreeSet::new());
-    let promote = |node: hanse_consensus::Node| async move { node.promote_group(GROUP, 1, |_| Ok(())).await };
-    eventually("the promotion", async || learner.run(promote).await.unwrap())
-        .await
-        .unwrap();
+    learner.node.set_groups(vec![repaired.clone()], BTreeSet::new());
+    let begin = |node: Node| async move { node.begin_generation(GROUP, 1, FirstState::Replica, |_| Ok(())).await };
+    learner.run(begin).await.unwrap().unwrap();
     assert_value(&cluster, 3, "first").await;
-    write(&cluster, 3, "promoted").await.unwrap();
+    write(&cluster, 3, "repaired").await.unwrap();
 
     // The former voters have not been told. They still have a quorum, and each side replicates to the other.
     cluster.isolate(3, false);
@@ -206,11 +205,11 @@ async fn former_voters_cannot_overwrite_a_promoted_learner() {
     eventually("a write", async || write(&cluster, 1, "lost").await)
         .await
         .unwrap();
-    assert_value(&cluster, 3, "promoted").await;
+    assert_value(&cluster, 3, "repaired").await;
 
-    declare(&cluster, &promoted);
+    declare(&cluster, &repaired);
     wait_for_group(&cluster, &[1, 2, 3]).await;
-    learner.run(promote).await.unwrap().unwrap();
-    assert_value(&cluster, 1, "promoted").await;
+    learner.run(begin).await.unwrap().unwrap();
+    assert_value(&cluster, 1, "repaired").await;
     cluster.assert_healthy();
 }

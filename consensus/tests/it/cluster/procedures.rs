@@ -1,27 +1,48 @@
-//! Tests that recoveries, promotions and changes of voters can follow each other on one server.
+//! Tests that recoveries, repairs and changes of voters can follow each other on one server.
 
-use super::groups::{GROUP, assert_value, declare, named, spec, wait_until_erased, write};
+use super::groups::{GROUP, assert_value, create, declare, named, spec, wait_until_erased, write};
 use super::harness::{Cluster, open_rocks, short_elections};
 use super::membership::{add_member, change};
-use hanse_consensus::recovery::survivor::{begin_generation, force_single_member};
-use hanse_consensus::{GroupSpec, Node, NodeId, identity};
+use hanse_base::BoxError;
+use hanse_consensus::recovery::survivor::{self, NewGeneration};
+use hanse_consensus::{FirstState, GroupId, GroupSpec, MemberInfo, Node, NodeId};
 use hanse_meta::StoreLimits;
 use hanse_state::backup::copies::recreate_group;
+use hanse_state::engine::SharedEngine;
 use hanse_state::{LocalKeySpaces, StoreError};
 use hanse_testkit::eventually;
-use std::collections::BTreeMap;
 
 /// The server that survives every procedure.
 const SURVIVOR: NodeId = 1;
 
 #[derive(Clone, Copy, Debug)]
 enum Procedure {
-    /// The other server is lost, and a new one joins the recovered survivor. Its registry has this generation.
-    Recover { generation: u16 },
+    /// The other server is lost, and a new one joins the recovered survivor. The group is left as it is.
+    Recover,
     /// The other server becomes the only voter, and the survivor erases its replica.
     HandOver,
-    /// The survivor becomes a learner, and is then promoted by force.
-    Promote,
+    /// The survivor becomes a learner, and the group is then repaired from its replica.
+    RepairFromLearner,
+    /// The group starts again on the survivor, without data.
+    RepairEmpty,
+}
+
+/// Takes the steps of `hanse server recover` that concern Raft, on the killed survivor. It keeps the `members`.
+async fn recover(cluster: &Cluster, members: &[NodeId]) {
+    let data_dir = cluster.data_dir(SURVIVOR);
+    let engine = open_rocks(data_dir.join("db")).await;
+    let member = |id: &NodeId| (*id, MemberInfo::new(cluster.machines[id].member.clone()));
+    let generation = NewGeneration {
+        number: survivor::stored_generation(&engine, GroupId::MANAGEMENT).unwrap() + 1,
+        highest_index: 0,
+        voter: SURVIVOR,
+        members: members.iter().map(member).collect(),
+    };
+
+    for group in survivor::stored_mirrors(&engine, &data_dir).unwrap() {
+        survivor::apply_log(&engine, group).unwrap();
+        survivor::begin_generation(&engine, &data_dir, group, &generation).unwrap();
+    }
 }
 
 /// Two servers, and a group that one of them has.
@@ -68,27 +89,15 @@ impl Site {
         value.clone_into(&mut self.value);
     }
 
-    /// Takes the steps of `hanse server recover` that concern Raft.
-    async fn recover(&mut self, generation: u16) {
+    async fn recover(&mut self) {
         self.cluster.kill(self.other);
         self.cluster.kill(SURVIVOR);
+        recover(&self.cluster, &[SURVIVOR]).await;
 
-        let data_dir = self.cluster.data_dir(SURVIVOR);
-        let engine = open_rocks(data_dir.join("db")).await;
-        let member = self.cluster.machines[&SURVIVOR].member.clone();
-        force_single_member(&engine, &data_dir, SURVIVOR, &member).unwrap();
-        let has_copy = identity::stored_groups(&engine).unwrap().contains(&GROUP);
-        if !has_copy {
-            recreate_group(&engine, GROUP).unwrap();
-        }
-        begin_generation(&engine, GROUP, generation, &BTreeMap::from([(SURVIVOR, member)])).unwrap();
-        drop(engine);
-
-        self.spec.generation = generation;
         self.cluster.boot(SURVIVOR).await;
         self.cluster.ready().await;
         self.join().await;
-        if has_copy {
+        if self.spec.members == named(&[SURVIVOR], None) {
             assert_value(&self.cluster, SURVIVOR, &self.value).await;
         }
     }
@@ -100,55 +109,88 @@ impl Site {
         assert_value(&self.cluster, self.other, &self.value).await;
     }
 
-    async fn promote(&mut self) {
+    async fn repair_from_learner(&mut self) {
         self.spec.members = named(&[self.other], Some(SURVIVOR));
         declare(&self.cluster, &self.spec);
         assert_value(&self.cluster, SURVIVOR, &self.value).await;
 
+        self.repair(FirstState::Replica).await;
+        wait_until_erased(&self.cluster, self.other).await;
+        assert_value(&self.cluster, SURVIVOR, &self.value).await;
+    }
+
+    async fn repair(&mut self, state: FirstState) {
         self.spec.members = named(&[SURVIVOR], None);
         self.spec.generation += 1;
         declare(&self.cluster, &self.spec);
-        let generation = self.spec.generation;
-        let promote = move |node: Node| async move { node.promote_group(GROUP, generation, |_| Ok(())).await };
-        self.cluster.processes[&SURVIVOR].run(promote).await.unwrap().unwrap();
 
-        wait_until_erased(&self.cluster, self.other).await;
-        assert_value(&self.cluster, SURVIVOR, &self.value).await;
+        let generation = self.spec.generation;
+        let prepare = move |engine: &SharedEngine| -> Result<(), BoxError> {
+            if state == FirstState::Empty {
+                recreate_group(engine, GROUP)?;
+            }
+            Ok(())
+        };
+        let begin = move |node: Node| async move { node.begin_generation(GROUP, generation, state, prepare).await };
+        self.cluster.processes[&SURVIVOR].run(begin).await.unwrap().unwrap();
     }
 }
 
 async fn check_group_serves_after_each(procedures: &[Procedure]) {
     let mut site = Site::start().await;
     for (number, procedure) in procedures.iter().enumerate() {
-        let voter = match *procedure {
-            Procedure::Recover { generation } => {
-                site.recover(generation).await;
-                SURVIVOR
-            }
-            Procedure::HandOver => {
-                site.hand_over().await;
-                site.other
-            }
-            Procedure::Promote => {
-                site.promote().await;
-                SURVIVOR
-            }
-        };
-        site.write_through(voter, &format!("a write after step {number}, {procedure:?}"))
-            .await;
+        match *procedure {
+            Procedure::Recover => site.recover().await,
+            Procedure::HandOver => site.hand_over().await,
+            Procedure::RepairFromLearner => site.repair_from_learner().await,
+            Procedure::RepairEmpty => site.repair(FirstState::Empty).await,
+        }
+
+        // The only voter is gone if a recovery has removed it.
+        let has_group = |id: &NodeId| site.spec.members == named(&[*id], None);
+        if let Some(voter) = [SURVIVOR, site.other].into_iter().find(has_group) {
+            let value = format!("a write after step {number}, {procedure:?}");
+            site.write_through(voter, &value).await;
+        }
         site.cluster.assert_healthy();
     }
 }
 
 #[tokio::test]
-async fn server_that_has_handed_a_group_back_is_recovered_again() {
-    use Procedure::{HandOver, Recover};
-    let recover = Recover { generation: 0 };
-    check_group_serves_after_each(&[recover, HandOver, recover, HandOver]).await;
+async fn server_that_has_handed_a_group_back_repairs_it_again() {
+    use Procedure::{HandOver, Recover, RepairEmpty};
+    check_group_serves_after_each(&[Recover, RepairEmpty, HandOver, Recover, RepairEmpty, HandOver]).await;
 }
 
 #[tokio::test]
-async fn promotion_can_be_repeated_and_then_be_forgotten_by_a_recovery() {
-    use Procedure::{HandOver, Promote, Recover};
-    check_group_serves_after_each(&[Promote, HandOver, Promote, Recover { generation: 1 }, HandOver]).await;
+async fn repair_can_be_repeated_and_outlasts_a_recovery() {
+    use Procedure::{HandOver, Recover, RepairFromLearner};
+    check_group_serves_after_each(&[RepairFromLearner, HandOver, RepairFromLearner, Recover, HandOver]).await;
+}
+
+#[tokio::test]
+async fn running_server_follows_a_recovery_and_keeps_its_own_group() {
+    let mut cluster = Cluster::start(4, true, short_elections()).await;
+    create(&cluster, &spec(named(&[2], None), 2)).await;
+    cluster.put_until_acknowledged(SURVIVOR, "k", "kept").await;
+    eventually("a read", async || cluster.get(SURVIVOR, "k").await)
+        .await
+        .unwrap();
+    cluster.kill(SURVIVOR);
+    cluster.put_until_acknowledged(2, "k", "lost").await;
+    cluster.kill(3);
+    cluster.kill(4);
+
+    recover(&cluster, &[SURVIVOR, 2]).await;
+    write(&cluster, 2, "meanwhile").await.unwrap();
+    cluster.boot(SURVIVOR).await;
+
+    let has_recovered_value = async || cluster.get(2, "k").await == Ok(Some("kept".to_owned()));
+    eventually("the recovered state", has_recovered_value).await.unwrap();
+    cluster.put_until_acknowledged(2, "k", "new").await;
+    assert_value(&cluster, 2, "meanwhile").await;
+
+    let knows_removals = async || cluster.processes[&2].node.removed() == [3, 4].into();
+    eventually("the removals", knows_removals).await.unwrap();
+    cluster.assert_healthy();
 }

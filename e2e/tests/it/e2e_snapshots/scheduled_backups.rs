@@ -1,6 +1,6 @@
 //! Scheduled backups of real servers.
 
-use crate::e2e_groups::{create_bank, step};
+use crate::e2e_groups::{create_bank, repair, step};
 use crate::e2e_recovery::restore_intents::{self, wait_for_restored_data, write};
 use crate::storage::snapshots::LEAP_DAY;
 use anyhow::{Context as _, Result, ensure};
@@ -162,8 +162,16 @@ fn group_that_waits_for_a_restore_keeps_its_backups() -> Result<()> {
     let good = wait_for_group_backups(&site, "Completed")?["latest"].take();
     write(&site, BANK, "lost")?;
 
+    step(&site, "backup schedule --off")?;
     step(&site, "backup create all.backup --no-encrypt")?;
     restore_intents::lose_and_restore(&site, "all.backup")?;
+
+    // A repair that finds the backups restores the group by itself.
+    let storage = "h/regions/eu/storage";
+    site.run(&format!("mv {storage} hidden"))?;
+    repair(&site, "eu-local", "no data")?;
+    site.run(&format!("mkdir -p {storage} && cp -a hidden/. {storage}"))?;
+
     site.hanse(&["backup", "schedule", "* * * * *"])?;
     let status = wait_for_group_backups(&site, "Incomplete")?;
     site.hanse(&["backup", "schedule", LEAP_DAY])?;

@@ -34,7 +34,7 @@ const PUBLIC_FIELDS: [(KindName, &str); 11] = [
     (USERS, "access clusterRoles disabled groups limits owner suspendedBy"),
     (CLUSTER_ACCESSES, "clusters"),
     (CLUSTER_ROLE_TEMPLATES, "management"),
-    (STORE_GROUPS, "class learner promoteLearner region voters"),
+    (STORE_GROUPS, "class learner region voters"),
     (REGIONS, "drain leaderPreference"),
     (GPU_RESERVATIONS, "end gpus model project start"),
     (

@@ -3,7 +3,8 @@
 
 use crate::fixture::{API, Client, DEMO, Fixture, TENANT, TestResponse, soon};
 use crate::proxy::streams::streaming_response;
-use hanse_api::fleet::Server;
+use hanse_api::fleet::repair_choice::RepairOffer;
+use hanse_api::fleet::{Server, StoreGroup};
 use hanse_api::kinds::{
     CLUSTERS, KindName, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
@@ -45,6 +46,16 @@ impl ClusterStatus for ThreeServers {
 
     fn is_awaiting_agents(&self) -> bool {
         false
+    }
+
+    /// Only ap-1 has a replica of any group, and its voter is lost.
+    async fn repair_offers(&self, _group: &StoreGroup) -> Result<Vec<RepairOffer>, String> {
+        let offers = json!([
+            { "server": "eu-1", "id": 1, "region": "eu" },
+            { "server": "us-1", "id": 2, "region": "us" },
+            { "server": "ap-1", "id": 3, "region": "ap", "replica": { "voterSets": [[9]] } },
+        ]);
+        Ok(serde_json::from_value(offers).unwrap())
     }
 
     async fn remove(&self, _objects: &Objects, _name: &str, _id: u64) -> Result<(), MembershipError> {

@@ -2,7 +2,7 @@
 
 use super::placement::{TENANTS, assert_rejected, edit, start};
 use crate::fixture::Fixture;
-use hanse_api::kinds::{REGIONS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{PROJECTS, REGIONS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use serde_json::{Value, json};
 
 const GROUPS: &str = "/kubernetes/management/apis/hanse.dev/v1/storegroups";
@@ -31,7 +31,6 @@ async fn group_keeps_to_its_region_and_is_deleted_only_when_empty() {
         (json!({ "region": "us" }), "immutable"),
         (json!({ "voters": ["eu-1", "us-1"] }), "servers of region eu"),
         (json!({ "learner": "eu-1" }), "outside region eu"),
-        (json!({ "promoteLearner": true }), "has no copy"),
     ] {
         assert_rejected(&admin.merge(&path, &json!({ "spec": spec })).await, 422, text);
     }
@@ -54,23 +53,55 @@ async fn group_keeps_to_its_region_and_is_deleted_only_when_empty() {
 }
 
 #[tokio::test]
-async fn promotion_is_withdrawn_without_the_learner() {
+async fn repair_needs_a_confirmed_plan_and_can_be_withdrawn() {
     let fixture = start(|_| {}).await;
     add_group(&fixture, "eu", 2).await;
-    let request = |group: &mut Value| {
-        group["spec"]["learner"] = "ap-1".into();
-        group["spec"]["promoteLearner"] = true.into();
-    };
-    edit(&fixture, &STORE_GROUPS, "eu-local", request).await;
-
     let admin = fixture.admin();
     let path = format!("{GROUPS}/eu-local");
+    let repair = format!("{path}/repair");
+
+    let plan = admin.get(&format!("{path}/repairplan")).await.ok();
+    assert_eq!((&plan["server"], &plan["voters"]), (&json!("ap-1"), &json!(["eu-1"])));
+    let confirmed = json!({ "spec": { "code": plan["code"] } });
+    fixture.bob().get(&format!("{path}/repairplan")).await.fails(403);
+    fixture.bob().post(&repair, &confirmed).await.fails(403);
+
+    let abort = json!({ "spec": { "abort": true } });
+    for (request, text) in [
+        (json!({ "spec": {} }), "not the one that was confirmed"),
+        (
+            json!({ "spec": { "code": plan["code"], "on": "us-1" } }),
+            "not the one that was confirmed",
+        ),
+        (abort.clone(), "none was requested"),
+    ] {
+        assert_rejected(&admin.post(&repair, &request).await, 409, text);
+    }
+
+    let requested = admin.post(&repair, &confirmed).await.ok();
+    assert_eq!(requested["status"]["repair"]["phase"], "Requested");
     let other_learner = json!({ "spec": { "learner": "us-1" } });
     assert_rejected(&admin.merge(&path, &other_learner).await, 422, "--abort");
 
-    let withdrawal = json!({ "spec": { "promoteLearner": false } });
-    admin.merge(&path, &withdrawal).await.ok();
+    admin.post(&repair, &abort).await.ok();
     admin.merge(&path, &other_learner).await.ok();
+}
+
+#[tokio::test]
+async fn repair_keeps_the_data_of_a_bound_project_in_its_region() {
+    let fixture = start(|_| {}).await;
+    add_group(&fixture, "eu", 2).await;
+    let admin = fixture.admin();
+    let plan_on = |server: &str| format!("{GROUPS}/eu-local/repairplan?on={server}");
+
+    let bind = |project: &mut Value| project["spec"]["residency"] = json!({ "regions": ["eu"] });
+    edit(&fixture, &PROJECTS, "default", bind).await;
+    admin.get(&plan_on("us-1")).await.ok();
+
+    let store = json!({ "group": 2 });
+    fixture.put(&RETAINED_STORES, "p-default", "bank", store).await;
+    assert_rejected(&admin.get(&plan_on("us-1")).await, 409, "residency excludes region us");
+    admin.get(&plan_on("eu-1")).await.ok();
 }
 
 #[tokio::test]

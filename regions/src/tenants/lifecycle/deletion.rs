@@ -93,8 +93,8 @@ pub(super) fn plan_deletion(
 /// Returns a condition that explains why the key space cannot be fenced yet.
 fn store_blocker(cache: &ManagementCache, store: &TenantStore) -> Option<Condition> {
     if store.spec.group_ids().any(|id| cache.groups.is_down(id)) {
-        let message = "its store group has no quorum; ask an administrator to bring its servers back, or to promote or \
-            recover the group";
+        let message = "its store group has no quorum; ask an administrator to bring its servers back, or to run \
+            `hanse store-group repair`";
         return Some(Condition::no(CLEANED_UP, "StoreUnavailable", message));
     }
     let message = "its move to another store group is ending";

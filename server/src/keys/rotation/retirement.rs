@@ -126,7 +126,7 @@ impl KeyRotation {
             return unretired();
         }
 
-        // Old values may have returned since, for example with the promotion of a learner that was behind.
+        // Old values may have returned since, for example with a repair from a replica that was behind.
         let resealing = Resealing::new(&self.resealer, &oldest);
         let round = Box::pin(resealing.round()).await?;
         if let Some(place) = round.waiting_for.first().filter(|_| !round.has_resealed) {

@@ -278,7 +278,7 @@ impl Job<'_> {
     async fn replace(&self, mut store: Stored<TenantStore>) -> Result<StepOutcome, Failure> {
         let staged = self.ctx.tenants.describe(self.staging.space.tenant()).await?;
         if staged.fence != COMPLETE_FENCE {
-            let problem = "the store group has lost the data of this restore in a promotion or a recovery";
+            let problem = "the store group has lost the data of this restore in a repair or a recovery";
             return Err(Failure::Fatal(problem.to_owned()));
         }
 

@@ -9,4 +9,5 @@ pub(crate) mod region;
 pub(crate) mod residency;
 pub(crate) mod server;
 pub(crate) mod store_group;
+pub(crate) mod store_repair;
 pub(crate) mod write_off;

@@ -2,17 +2,20 @@
 
 use crate::admission::{AuthzContext, Change, is_stand_in};
 use hanse_api::access::Project;
+use hanse_api::fleet::residency::Residency;
 use hanse_api::fleet::store_group::{StoreGroup, is_open};
 use hanse_api::fleet::{Cluster, Region, Server, TenantStore};
 use hanse_api::kinds::{PROJECTS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES};
 use hanse_api::name::project_namespace;
 use hanse_api::status::ApiResult;
+use hanse_api::tenants::DeletedProject;
 use hanse_apiserver::errors;
 use hanse_state::objects::{Objects, Stored};
+use std::collections::BTreeMap;
 
-fn allows(project: &Project, group: &StoreGroup, servers: &[Stored<Server>]) -> bool {
+fn allows(residency: &Residency, group: &StoreGroup, servers: &[Stored<Server>]) -> bool {
     let region_of = |name: &str| Some(servers.iter().find(|s| s.name() == name)?.spec.region.as_str());
-    project.spec.residency.allows_group(group, region_of)
+    residency.allows_group(group, region_of)
 }
 
 /// Admits a change of `spec.residency`. Unlike the other fields, no role or access list can allow it.
@@ -43,7 +46,7 @@ pub(in crate::kinds) async fn admit_project(authz: AuthzContext<'_>, change: &Ch
     let known = Vec::from_iter(regions.iter().map(|region| region.name()));
     let problem = if let Some(name) = residency.regions.iter().find(|name| !known.contains(&name.as_str())) {
         format!("{name:?}: no such region; choose from: {}", known.join(", "))
-    } else if !groups.iter().any(|group| allows(new, group, &servers)) {
+    } else if !groups.iter().any(|group| allows(residency, group, &servers)) {
         format!(
             "no regional store group has all of its servers, including its learner, in these regions; create one with \
              `hanse store-group create {first}-local --region {first}`"
@@ -64,31 +67,47 @@ pub(in crate::kinds) async fn admit_group(objects: &Objects, old: &StoreGroup, n
     }
 
     let servers = objects.api::<Server>().select(|_| true).await?;
-    let is_violated = |project: &Project| !allows(project, new, &servers);
-    let is_here = |store: &TenantStore| store.spec.group_ids().any(|id| id == old.status.id);
-    let live = objects.api::<Project>().select(is_violated).await?;
-    let deleted = objects.api::<hanse_api::tenants::DeletedProject>();
-    let deleted = deleted.select(|record| record.spec.project().is_ok_and(|project| is_violated(&project)));
-    let mut names = Vec::from_iter(deleted.await?.into_iter().map(|record| record.key.name));
-    names.extend(live.into_iter().map(|project| project.key.name));
+    let projects = bound_projects(objects, old.status.id).await?;
+    let Some((name, _)) = projects.iter().find(|(_, residency)| !allows(residency, new, &servers)) else {
+        return Ok(());
+    };
 
-    for name in names {
+    let problem = format!(
+        "the group has data of project {name}, whose spec.residency excludes this server; choose a server in the \
+         project's regions, or add the server's region to them"
+    );
+    Err(errors::invalid_field(
+        &STORE_GROUPS,
+        new.name(),
+        "spec.learner",
+        &problem,
+    ))
+}
+
+/// Returns the projects, also deleted ones, that are bound to regions and have data in the store group with this `id`.
+pub(super) async fn bound_projects(objects: &Objects, id: u32) -> ApiResult<BTreeMap<String, Residency>> {
+    let mut bound = Vec::new();
+    for record in objects.api::<DeletedProject>().select(|_| true).await? {
+        if let Ok(project) = record.spec.project() {
+            bound.push((record.key.name.clone(), project.spec.residency));
+        }
+    }
+    let is_bound = |project: &Project| project.spec.residency.is_bound();
+    for project in objects.api::<Project>().select(is_bound).await? {
+        bound.push((project.key.name, project.object.spec.residency));
+    }
+    bound.retain(|(_, residency)| residency.is_bound());
+
+    let is_here = |store: &TenantStore| store.spec.group_ids().any(|group| group == id);
+    let mut projects = BTreeMap::new();
+    for (name, residency) in bound {
         let namespace = project_namespace(&name);
         for kind in [&TENANT_STORES, &RETAINED_STORES] {
             let stores = objects.api_of::<TenantStore>(kind).within(&namespace).local();
             if !stores.select(is_here).await?.is_empty() {
-                let problem = format!(
-                    "the group has data of project {name}, whose spec.residency excludes this server; choose a server \
-                     in the project's regions, or add the server's region to them"
-                );
-                return Err(errors::invalid_field(
-                    &STORE_GROUPS,
-                    new.name(),
-                    "spec.learner",
-                    &problem,
-                ));
+                projects.insert(name.clone(), residency.clone());
             }
         }
     }
-    Ok(())
+    Ok(projects)
 }

@@ -29,6 +29,7 @@ impl TypedKind for StoreGroups {
         description: "A Raft group that stores the objects of tenant clusters. It cannot be deleted while it has any, \
             including deleted ones that can be restored. Its status is queried on each read.",
         example: || json!({ "metadata": { "name": "eu-local" }, "spec": { "class": "Regional", "region": "eu" } }),
+        subresources: &[super::store_repair::REPAIR_PLAN, super::store_repair::REPAIR],
         status_interval: Some(super::server::STATUS_INTERVAL),
         ..KindInfo::of::<Self::Object>(&STORE_GROUPS)
     };
@@ -208,32 +209,6 @@ fn server_problem(old: &StoreGroup, new: &StoreGroup, servers: &[Server]) -> Opt
     if has_new_learner && region_of(&spec.learner).is_none_or(|other| other == region) {
         let problem = format!("must name a server outside region {region}; see `hanse server list`");
         return Some(("spec.learner", problem));
-    }
-
-    if !spec.promote_learner || old.spec.promote_learner {
-        return None;
-    }
-    let problem = promotion_problem(old, &spec.learner, servers)?;
-    Some(("spec.promoteLearner", problem.to_owned()))
-}
-
-/// Returns the reason why `learner` cannot replace the voters of `group`.
-fn promotion_problem(group: &StoreGroup, learner: &str, servers: &[Server]) -> Option<&'static str> {
-    let members = live_status(group, servers).members;
-
-    let voters = members.iter().filter(|member| member.role == MemberRole::Voter);
-    let (online, offline): (Vec<_>, Vec<_>) = voters.partition(|member| member.online);
-    if online.len() > offline.len() {
-        return Some(
-            "the group has a quorum; to leave the region without loss, move its tenant clusters to another group",
-        );
-    }
-
-    let has_copy = members
-        .iter()
-        .any(|member| member.server == learner && member.online && member.role == MemberRole::Learner);
-    if !has_copy {
-        return Some("the learner is offline or has no copy; start it, or restore a backup of the group");
     }
     None
 }

@@ -41,10 +41,10 @@ pub(crate) enum HostCommand {
     /// Initialize or join if necessary, and run the server (the command of the Helm chart)
     #[command(hide = true)]
     Pod(pod::PodArgs),
-    /// Make a stopped server the only member, after a majority was lost permanently (run on its host)
+    /// Make a stopped server the only voter, after a majority was lost permanently (run on its host)
     ///
-    /// Writes that this server has not received are lost, and all other servers are locked out. Read "Recover from the
-    /// loss of a majority" in docs/guides/runbook.md first.
+    /// Writes that this server has not received are lost, and the servers that do not respond are locked out. Read
+    /// "Recover from the loss of a majority" in docs/guides/runbook.md first.
     Recover(recover::RecoverArgs),
 }
 

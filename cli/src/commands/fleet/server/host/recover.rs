@@ -1,9 +1,10 @@
-//! `hanse server recover`: makes a stopped server the only member, after a majority was lost permanently.
+//! `hanse server recover`: makes a stopped server the only voter, after a majority was lost permanently.
 
 use crate::app::App;
 use crate::confirm::ConfirmArgs;
 use crate::output::progress::Step;
 use clap::Args;
+use hanse_api::fleet::store_repair::repair_command;
 use hanse_base::supervisor::error_chain;
 use hanse_local::error::{Error, Result};
 use hanse_server::ServerError;
@@ -27,36 +28,39 @@ pub(super) async fn recover(app: &App, args: &RecoverArgs) -> Result<()> {
     let name = survivor.name().to_owned();
 
     let step = Step::start(app.output, &app.clock, "contact the other servers");
-    let others = survivor.check(&app.clock).await.map_err(failed)?;
+    let plan = survivor.check(&app.clock).await.map_err(failed)?;
     step.done("they form no quorum");
-    for (other, state) in others {
-        app.output.note(&format!("  {other} at {state}"));
+    for other in &plan.kept {
+        app.output.note(&format!("  keeps {other}, which is running"));
     }
-
-    let groups = survivor
-        .store_groups()
-        .map_err(|error| Error::failed(error_chain(&error)))?;
-    for (group, _) in groups.iter().filter(|(_, copy)| copy.is_none()) {
+    for (other, state) in &plan.removed {
+        app.output.note(&format!("  removes {other} at {state}"));
+    }
+    for group in &plan.groups_to_repair {
         app.output.note(&format!(
-            "warning: {name} has no copy of store group {group}; if one of its servers survives, stop it and run \
-             `hanse backup create FILE --store-group {group} --config server.toml` there before you empty it"
+            "warning: store group {group} has no quorum without the removed servers, and loses their replicas; if one \
+             of its servers has survived, start it first"
         ));
     }
 
     let warning = format!(
-        "this permanently removes every server except {name}, and loses the writes that {name} has not received; \
-             make sure that the others are destroyed or switched off, and not merely unreachable"
+        "this permanently removes the servers that do not respond, and loses the writes that {name} has not received; \
+         make sure that they are destroyed or switched off, and not merely unreachable"
     );
     args.confirm.ask(app, &warning, "server", &name)?;
 
     let step = Step::start(app.output, &app.clock, "recover");
-    let warnings = survivor.recover(&app.clock, &app.rng).await.map_err(failed)?;
-    step.done("the other servers are locked out");
+    let warnings = survivor.recover(&plan, &app.clock, &app.rng).await.map_err(failed)?;
+    step.done("the lost servers are locked out");
 
     for warning in warnings {
         app.output.note(&format!("warning: {warning}"));
     }
+    for group in &plan.groups_to_repair {
+        let command = repair_command(group);
+        app.output.note(&format!("once {name} has started, run `{command}`"));
+    }
     app.output.line(&format!(
-        "{name} is now the only server: start it, and add others with `hanse server join`"
+        "{name} is now the only voter: start it, and add servers with `hanse server join`"
     ))
 }
