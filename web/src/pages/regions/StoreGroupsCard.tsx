@@ -1,16 +1,77 @@
+import { Stack, Text } from '@mantine/core';
+import { request } from '@/api/client';
 import { useList } from '@/api/live';
-import { resource, type ObjectOf } from '@/api/resources';
+import { objectPath, resource, type ObjectOf } from '@/api/resources';
+import { runCommand } from '@/api/write';
+import { ActionButton } from '@/components/actions';
+import { confirm } from '@/components/ConfirmDialog';
+import { LossNotice } from '@/components/loss';
 import { Card } from '@/components/Page';
 import { EmptyState } from '@/components/states';
 import { DataTable, type Column } from '@/components/table/DataTable';
-import { cutOffSince, formatBytes, sentence } from '@/lib/format';
+import { command, cutOffSince, formatBytes, sentence } from '@/lib/format';
 import { StateBadge } from './ServerStatus';
 
 type StoreGroup = ObjectOf<'dev.hanse.v1.StoreGroup'>;
 const STORE_GROUPS = resource<StoreGroup>('hanse.dev/v1', 'StoreGroup', 'storegroups');
 
+/** The fields of the subresource `repairplan` that the dialog uses. */
+interface RepairPlan {
+  source: string;
+  region: string;
+  voters: string[];
+  losses: string[];
+  code: string;
+}
+
+/** Reads the plan of a repair, and asks for its confirmation. It fails if the server refuses to repair the group. */
+async function confirmRepair(group: StoreGroup): Promise<void> {
+  const { name } = group.metadata;
+  const plan = await request<RepairPlan>(objectPath(STORE_GROUPS, group, 'repairplan'));
+  confirm({
+    title: `Repair ${name}?`,
+    body: (
+      <Stack>
+        <Text inherit>
+          It continues from {plan.source}, on {plan.voters.join(', ')} in region {plan.region}. Make sure that its lost
+          servers have stopped, because they can still accept writes if they are only cut off.
+        </Text>
+        <LossNotice losses={plan.losses.map((loss) => sentence(loss))} title="This loses" />
+      </Stack>
+    ),
+    action: 'Repair',
+    danger: true,
+    typeToConfirm: name,
+    cli: command('hanse', 'store-group', 'repair', name),
+    run: () => runCommand(STORE_GROUPS, group, 'repair', { code: plan.code }),
+  });
+}
+
+function RepairButton({ group }: { group: StoreGroup }) {
+  const { metadata, spec, status } = group;
+  if (spec?.class === 'MultiRegion' || !status?.established || status.ready) return null;
+  return (
+    <ActionButton
+      variant="default"
+      size="compact-sm"
+      requires={{ verb: 'create', resource: STORE_GROUPS, name: metadata.name, subresource: 'repair' }}
+      onClick={() => confirmRepair(group)}
+    >
+      Repair
+    </ActionButton>
+  );
+}
+
 function GroupStatus({ group: { status } }: { group: StoreGroup }) {
   const offline = (status?.members ?? []).filter(({ online }) => !online).map(({ server }) => server);
+  const repair = status?.repair;
+  if (repair && repair.phase !== 'Completed' && repair.phase !== 'Failed') {
+    const hint = sentence(repair.message ?? `it continues from ${repair.plan?.source ?? 'its newest data'}`);
+    return <StateBadge state="Repairing" tone="warning" hint={hint} />;
+  }
+  if (repair?.phase === 'Failed' && !status?.ready) {
+    return <StateBadge state="Not ready" tone="danger" hint={`The latest repair failed: ${repair.message ?? ''}.`} />;
+  }
   if (status?.cutOffSince) return <StateBadge state="Cut off" tone="danger" hint={cutOffSince(status.cutOffSince)} />;
   if (!status?.ready) return <StateBadge state="Not ready" tone="danger" hint={sentence(status?.message ?? '')} />;
   if (status.restoreCommand) {
@@ -45,6 +106,7 @@ const COLUMNS: Column<StoreGroup>[] = [
     cell: ({ status }) => formatBytes(status?.bytes ?? 0),
   },
   { id: 'lag', header: 'Lag (entries)', width: 110, wideOnly: true, value: lagOf },
+  { id: 'actions', header: 'Actions', width: 100, align: 'right', cell: (group) => <RepairButton group={group} /> },
 ];
 
 export function StoreGroupsCard() {
