@@ -2,14 +2,30 @@
 //!
 //! Only its home, the registry that runs it, decides its operating state. Everyone else calls [`submit`].
 
-use super::VirtualClusterInstance;
 use super::loss::REQUEST_REJECTED;
 use super::request::TenantRequest;
 use super::sleep::{self, Client};
+use super::{VciStatus, VirtualClusterInstance};
 use crate::time::Timestamp;
 use hanse_meta::Conditions;
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// Time for which a status shows that a sleep was rejected. It answers one request, and an event keeps the record.
+const REJECTION_LIFETIME: Duration = Duration::from_secs(600);
+
+/// Returns the time at which the condition `RequestRejected` of a tenant cluster is removed, if it has one.
+pub fn rejection_ends(status: &VciStatus) -> Option<Timestamp> {
+    let rejection = status.conditions.find(REQUEST_REJECTED)?;
+    Some(rejection.last_transition_time.plus(REJECTION_LIFETIME))
+}
+
+/// Removes the condition `RequestRejected` once its time is over, or the tenant cluster has fallen asleep after all.
+pub fn expire_rejection(status: &mut VciStatus, now: Timestamp) {
+    if rejection_ends(status).is_some_and(|end| end <= now || status.is_asleep()) {
+        status.conditions.unset(REQUEST_REJECTED);
+    }
+}
 
 /// Makes a request to `tenant`, which the caller has read from `registry`. `None` is the management group's.
 ///
@@ -85,5 +101,26 @@ pub fn carry_out(tenant: &mut VirtualClusterInstance, request: &TenantRequest) {
         TenantRequest::ApplyPools { .. } => status.release_pools(),
         TenantRequest::HostRequests(requests) => status.host_requests = Some(Box::new(*requests)),
         TenantRequest::Credentials(change) => status.issued_credentials.apply(change),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_meta::Condition;
+
+    #[test]
+    fn rejection_ends_after_its_lifetime_or_with_a_sleep() {
+        let start = Timestamp::from_millis(0);
+        for (seconds, is_asleep, stays) in [(599, false, true), (600, false, false), (1, true, false)] {
+            let mut status = VciStatus::default();
+            status
+                .conditions
+                .set(Condition::yes(REQUEST_REJECTED, "WorkInProgress", ""), 1, start);
+            status.sleep.sleeping_since = is_asleep.then_some(start);
+
+            expire_rejection(&mut status, start.plus(Duration::from_secs(seconds)));
+            assert_eq!(rejection_ends(&status).is_some(), stays, "{seconds} s");
+        }
     }
 }

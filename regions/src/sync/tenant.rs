@@ -194,6 +194,8 @@ impl Answers<'_> {
             TenantRequest::Sleep { confirmed_loss, .. } if !self.own.status.is_asleep() => {
                 if let Some(loss) = self.unconfirmed_loss(Operation::Sleep, confirmed_loss).await? {
                     let message = self.reject("the sleep", &loss);
+                    // Its lifetime starts again.
+                    self.next.status.conditions.unset(REQUEST_REJECTED);
                     self.show(REQUEST_REJECTED, &message);
                     return Ok(());
                 }

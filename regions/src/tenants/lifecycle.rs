@@ -27,9 +27,9 @@ use hanse_api::fleet::intent::{Runtime, TenantState};
 use hanse_api::fleet::{StoreLimits, TenantStore};
 use hanse_api::kinds::TENANT_STORES;
 use hanse_api::name::project_namespace;
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::virtual_cluster_instance::store_limits;
+use hanse_api::tenants::{VirtualClusterInstance, home};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 
@@ -290,7 +290,9 @@ fn plan_live_tenant(
     let plan = plan_status_update(key, tenant, "status changed", |status| {
         compute_status(cache, key, store, now, status)
     });
-    let plan = plan.with_requeue(maintenance::next_change(&tenant.object.status, now));
+    let status = &tenant.object.status;
+    let deadlines = [maintenance::next_change(status, now), home::rejection_ends(status)];
+    let plan = plan.with_requeue(deadlines.into_iter().flatten().min());
 
     // Set limits last, so that a store that rejects them does not block the status.
     match limits_step(key, &tenant.object, store) {
@@ -337,6 +339,7 @@ fn compute_status(
         .and_then(|o| o.object.spec.tenant(&spec.tenant))
         .filter(|report| report.epoch == spec.epochs.current());
     let report = sleep_status::advance(cache, spec, report, &mut tenant.status);
+    home::expire_rejection(&mut tenant.status, now);
 
     let synced = synced_condition(cache, object_ref, tenant, &store.object);
     if synced.is_true() {
