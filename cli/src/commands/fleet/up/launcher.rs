@@ -376,13 +376,10 @@ impl<'a> Launcher<'a> {
         Ok(())
     }
 
-    /// Reports the tenant clusters that have failed over from `region`.
+    /// Reports the tenant clusters that have failed over from `region`, and can return there.
     pub(crate) async fn report_failovers_from(&self, region: &str) -> Result<()> {
         let mut all = self.management.api::<VirtualClusterInstance>().list().await?;
-        all.retain(|vci| {
-            let change = vci.status.placement.history.last();
-            change.is_some_and(|change| change.reason == HostChangeReason::Failover && change.from_region == region)
-        });
+        all.retain(|vci| can_return_to(vci, region));
         if !all.is_empty() {
             self.app.output.note(&format!(
                 "these tenant clusters have failed over: {}; by default, those that requested {region} return in five \
@@ -419,6 +416,15 @@ impl<'a> Launcher<'a> {
         }
         ready_tenants
     }
+}
+
+/// Returns true if `vci` has failed over from `region`, and its objects do not bind it to another one. They do once
+/// the learner of its regional store group has been promoted.
+fn can_return_to(vci: &VirtualClusterInstance, region: &str) -> bool {
+    let change = vci.status.placement.history.last();
+    change.is_some_and(|change| change.reason == HostChangeReason::Failover && change.from_region == region)
+        && vci.status.placement.region != region
+        && vci.status.store.region.is_empty()
 }
 
 /// Returns the path of the certificate that the agent of `region` receives at enrolment.
