@@ -130,6 +130,7 @@ pub(crate) async fn create_project(client: &Client, name: String) -> Result<()> 
             "allowedNodeTypes": [{ "name": "*" }],
             "allowedTemplates": [{ "kind": "VirtualClusterTemplate", "name": "*" }],
             "requireTemplate": { "disabled": true },
+            "limits": { "default-gpu-quota": "unlimited" },
         },
     });
     create(client, &format!("{API}/projects"), project).await

@@ -9,6 +9,7 @@ use crate::fleet::residency::Residency;
 use crate::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_TEMPLATES};
 use crate::meta::{Condition, Object, is_default};
 use crate::name;
+use crate::nodes::labels::ALL_GPUS_QUOTA;
 use crate::services::argocd::ArgoCdSpec;
 use crate::status::Cause;
 use crate::tenants::InstanceKind;
@@ -17,6 +18,7 @@ use crate::tenants::settings::non_empty;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// Maximum number of pending invitations of a project.
@@ -198,6 +200,10 @@ pub struct ProjectStatus {
     #[serde(skip_serializing)]
     #[schemars(!skip_serializing)]
     pub quotas: Option<Box<QuotaStatus>>,
+    /// Its limit `default-gpu-quota` when `spec.allowedNodeTypes` was set. It applies as the quota `nodeclaims.gpus`,
+    /// unless `spec.quotas` limits the GPUs of machines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_gpu_quota: Option<u32>,
     /// Set if it was restored after a deletion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion: Option<crate::tenants::deleted::ProjectDeletionStatus>,
@@ -208,6 +214,18 @@ pub struct ProjectStatus {
     /// The user or team that made each invitation.
     #[serde(skip_serializing_if = "is_default")]
     pub grantors: Grantors,
+}
+
+impl Project {
+    /// Returns the quotas that apply: those of the spec, and the default GPU quota unless they have their own.
+    pub fn quotas(&self) -> Cow<'_, Quotas> {
+        let mut quotas = Cow::Borrowed(&self.spec.quotas);
+        if let Some(gpus) = self.status.default_gpu_quota.filter(|_| !quotas.limits_gpus()) {
+            let limits = &mut quotas.to_mut().project;
+            limits.insert(ALL_GPUS_QUOTA.to_owned(), gpus.to_string());
+        }
+        quotas
+    }
 }
 
 impl ProjectSpec {

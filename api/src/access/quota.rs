@@ -14,8 +14,8 @@ mod status;
 
 pub use holding::{Exceeded, Holder, Holding, Limit, Scope};
 pub use names::{
-    COUNTED_RESOURCES, CountedResource, base_name, format_amount, gpu_limit_name, instance_amounts, node_amounts,
-    share_unit,
+    COUNTED_RESOURCES, CountedResource, base_name, format_amount, gpu_limit_name, instance_amounts, is_gpu_limit,
+    node_amounts, share_unit,
 };
 pub use status::{AllowanceStatus, OwnerUsage, ProjectQuotaStatus, QuotaStatus, Usage, UserQuotaStatus};
 
@@ -39,7 +39,7 @@ pub type Amounts = BTreeMap<String, Quantity>;
 #[serde(default)]
 pub struct Quotas {
     /// Limits for all tenant clusters of the project together, such as `virtualclusterinstances`, `requests.cpu`,
-    /// `nodeclaims` or `gpu.hanse.dev/h100`.
+    /// `nodeclaims`, `nodeclaims.gpus` or `gpu.hanse.dev/h100`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub project: BTreeMap<String, String>,
     /// Limits for the tenant clusters of each owner, which is a user or a team.
@@ -86,6 +86,11 @@ impl Quotas {
     /// Returns the project's limits on node claims and on GPUs by model, under the names of [`node_amounts`].
     pub fn node_limits(&self) -> Amounts {
         parse(&self.project, names::is_node_limit)
+    }
+
+    /// Returns true if the project limits the GPUs of its machines, of one model or of all.
+    pub fn limits_gpus(&self) -> bool {
+        self.project.keys().any(|name| is_gpu_limit(name))
     }
 
     fn limits(&self, include: fn(&str) -> bool) -> Limits {
@@ -214,7 +219,7 @@ fn limit_problem(name: &str, text: &str, level: Level) -> Option<String> {
     }
 
     let instances = match level {
-        Level::Project => "virtualclusterinstances[.active][.template=NAME], nodeclaims, gpu.hanse.dev/MODEL, ",
+        Level::Project => "virtualclusterinstances[.active][.template=NAME], nodeclaims[.gpus], gpu.hanse.dev/MODEL, ",
         Level::User => "virtualclusterinstances[.active][.template=NAME], ",
         Level::Tenant => "",
     };

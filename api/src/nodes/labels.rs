@@ -46,5 +46,7 @@ pub const GANG_TOPOLOGY: &str = "hanse.dev/gang-topology";
 pub const GPU_QUOTA_PREFIX: &str = "gpu.hanse.dev/";
 /// Name of a project's limit on the number of claims that hold a provider's machine.
 pub const CLAIM_QUOTA: &str = "nodeclaims";
+/// Name of a project's limit on the GPUs of those machines, of all models together.
+pub const ALL_GPUS_QUOTA: &str = "nodeclaims.gpus";
 /// Extended resources that are whole GPUs.
 pub const GPU_RESOURCES: [&str; 2] = ["nvidia.com/gpu", "amd.com/gpu"];

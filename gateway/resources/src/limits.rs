@@ -1,6 +1,7 @@
 //! Reading of the configured limits, and the admission of changes to them (docs/reference/limits.md).
 
 use crate::admission::{AuthzContext, Written};
+use hanse_api::access::Project;
 use hanse_api::access::limits::{
     self, DEFAULTS_NAME, LimitScope, LimitValues, LimitsSpec, PERMISSION_RESOURCE, StringMap, tenant,
 };
@@ -50,6 +51,17 @@ pub async fn load(objects: &Objects, kind: &KindName, name: &str) -> Result<Limi
     };
     let resolve = |scope| LimitValues::resolve(scope, &strings(&defaults["data"]), &own_limits(&subject));
     Ok(LimitScope::of(kind).map(resolve).unwrap_or_default())
+}
+
+/// Returns the limits of a `project` that is being written, with the latest defaults of the installation.
+pub(crate) async fn of_project(objects: &Objects, project: &Project) -> Result<LimitValues, ObjectError> {
+    objects.revision().await?;
+    let defaults = read_local(objects.api_of(&CONFIG_MAPS).within(PLATFORM_NAMESPACE), DEFAULTS_NAME).await?;
+    Ok(LimitValues::resolve(
+        LimitScope::Project,
+        &strings(&defaults["data"]),
+        &project.spec.limits,
+    ))
 }
 
 async fn load_project_of(objects: &Objects, namespace: &str) -> Result<LimitValues, ObjectError> {

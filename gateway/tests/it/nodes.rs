@@ -62,7 +62,7 @@ async fn with_lab(fixture: Fixture) -> Fixture {
     );
     let spec = json!({
         "members": members, "requireTemplate": { "disabled": true }, "allowedClusters": [{ "name": "*" }],
-        "allowedNodeTypes": [{ "name": "simulated.h100" }],
+        "allowedNodeTypes": [{ "name": "simulated.h100" }], "limits": { "default-gpu-quota": "unlimited" },
     });
     let project = named("lab", &spec);
     fixture.admin().post(&format!("{API}/projects"), &project).await.ok();
@@ -523,6 +523,33 @@ async fn reservation_is_stored_with_machines_that_its_project_may_claim() {
     let forged = json!({ "spec": { "gpus": 4 }, "status": { "machines": { "dc.eu": 1 } } });
     let moved = admin.merge(&format!("{path}/default"), &forged).await.ok();
     assert_eq!(moved["status"]["machines"], json!({ "dc.us": 1 }));
+}
+
+#[tokio::test]
+async fn project_that_gets_node_types_has_a_gpu_quota_until_it_sets_its_own() {
+    let fixture = start().await;
+    let admin = fixture.admin();
+    let path = format!("{API}/projects/default");
+    let limits = async || admin.get(&path).await.ok()["status"]["quotas"]["project"]["limit"].take();
+    assert_eq!(limits().await, Value::Null);
+
+    let allowed = json!({ "spec": { "allowedNodeTypes": [{ "name": "*" }] } });
+    admin.merge(&path, &allowed).await.ok();
+    assert_eq!(limits().await, json!({ "nodeclaims.gpus": "8" }));
+    let raised = json!({ "status": { "defaultGpuQuota": 64 } });
+    admin.merge(&format!("{path}/status"), &raised).await.fails(422);
+
+    let reservations = format!("{HANSE}/gpureservations");
+    let spec = json!({ "project": "default", "model": "h100", "gpus": 16, "end": "2090-01-01T00:00:00Z" });
+    admin.post(&reservations, &named("r", &spec)).await.fails(422);
+
+    let own = json!({ "gpu.hanse.dev/h100": "16" });
+    admin
+        .merge(&path, &json!({ "spec": { "quotas": { "project": own } } }))
+        .await
+        .ok();
+    assert_eq!(limits().await, own);
+    admin.post(&reservations, &named("r", &spec)).await.ok();
 }
 
 #[tokio::test]

@@ -135,7 +135,7 @@ impl QuotaAlertCache {
     /// Returns the project called `name`, if it has quotas.
     fn limited(&self, name: &str) -> Option<&Project> {
         let project = self.projects.get_by_name(name)?.object.as_ref();
-        (!project.spec.quotas.is_empty()).then_some(project)
+        (!project.quotas().is_empty()).then_some(project)
     }
 
     fn keys(&self) -> Vec<String> {
@@ -254,7 +254,7 @@ impl Reconciler for QuotaAlerts {
     }
 
     fn plan(&self, cache: &QuotaAlertCache, key: &String, _now: Timestamp) -> Plan<Measurement> {
-        let parts = |project: &Project| (project.metadata.uid.clone(), project.spec.quotas.clone());
+        let parts = |project: &Project| (project.metadata.uid.clone(), project.quotas().into_owned());
         let project = key.clone();
         let (uid, quotas) = cache.limited(key).map(parts).unwrap_or_default();
         Plan::one("usage has crossed a threshold", Measurement { project, uid, quotas })

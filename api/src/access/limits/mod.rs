@@ -195,6 +195,8 @@ pub const SNAPSHOT_STORAGE_BYTES: Limit = project("snapshot-storage-bytes", 20 <
 pub const ORPHANED_SNAPSHOT_SECONDS: Limit = project("orphaned-snapshot-seconds", 7 * 24 * 3600)
     .within(0, 365 * 24 * 3600)
     .always_limited();
+/// GPUs of all models that a project's machines may have, unless it has its own GPU quota. Eight are one large machine.
+pub const DEFAULT_GPU_QUOTA: Limit = project("default-gpu-quota", 8).within(0, 1_000_000);
 /// Tenant clusters that are awake on one connected cluster. The maximum is what one agent's report can hold.
 pub const CLUSTER_TENANTS: Limit = Limit::new(LimitScope::Cluster, "tenants", 250)
     .within(0, 2000)
@@ -218,6 +220,7 @@ pub fn all() -> impl Iterator<Item = Limit> {
         MANUAL_SNAPSHOTS,
         SNAPSHOT_STORAGE_BYTES,
         ORPHANED_SNAPSHOT_SECONDS,
+        DEFAULT_GPU_QUOTA,
     ];
     quotas.chain(settings).chain(others).chain(SERVICE_ACCOUNT_LIMITS)
 }

@@ -2,7 +2,7 @@
 
 use super::Amounts;
 use crate::name::{check_subdomain, label_value_errors, qualified_name_errors};
-use crate::nodes::labels::{CLAIM_QUOTA, GPU_QUOTA_PREFIX};
+use crate::nodes::labels::{ALL_GPUS_QUOTA, CLAIM_QUOTA, GPU_QUOTA_PREFIX};
 use crate::quantity::Quantity;
 
 pub(super) const INSTANCES: &str = "virtualclusterinstances";
@@ -153,9 +153,13 @@ pub(super) fn canonical(name: &str) -> &str {
 
 /// Returns true if `name` limits node claims or their GPUs.
 pub(super) fn is_node_limit(name: &str) -> bool {
+    is_count(name, CLAIM_QUOTA, ".provider=") || is_gpu_limit(name)
+}
+
+/// Returns true if `name` limits the GPUs of machines, of one model or of all.
+pub fn is_gpu_limit(name: &str) -> bool {
     let model = name.strip_prefix(GPU_QUOTA_PREFIX);
-    is_count(name, CLAIM_QUOTA, ".provider=")
-        || model.is_some_and(|model| !model.is_empty() && label_value_errors(model).is_empty())
+    name == ALL_GPUS_QUOTA || model.is_some_and(|model| !model.is_empty() && label_value_errors(model).is_empty())
 }
 
 /// Returns the name of the limit on GPUs of `model`.
@@ -173,6 +177,7 @@ pub fn node_amounts(provider: &str, gpu_model: &str, gpus: u32) -> Amounts {
     }
     if gpus > 0 {
         amounts.insert(gpu_limit_name(gpu_model), Quantity::whole(gpus.into()));
+        amounts.insert(ALL_GPUS_QUOTA.to_owned(), Quantity::whole(gpus.into()));
     }
     amounts
 }

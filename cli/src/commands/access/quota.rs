@@ -7,6 +7,7 @@ use crate::output::table::Table;
 use clap::{Args, Subcommand};
 use hanse_api::access::Project;
 use hanse_api::access::quota::{QuotaStatus, Quotas, format_amount};
+use hanse_api::nodes::labels::ALL_GPUS_QUOTA;
 use hanse_api::quantity::Quantity;
 use hanse_local::error::{Error, Result};
 
@@ -27,7 +28,8 @@ pub(crate) struct QuotaArgs {
 enum QuotaCommand {
     /// Set limits and keep all others. A limit below the current usage deletes nothing (administrators only)
     Set {
-        /// Limits, such as virtualclusterinstances=10, requests.cpu=40, or gpu.hanse.dev/h100=16 for a GPU model
+        /// Limits, such as virtualclusterinstances=10, requests.cpu=40, nodeclaims.gpus=32 for the GPUs of all
+        /// machines, or gpu.hanse.dev/h100=16 for those of one model
         #[arg(required = true, value_name = "NAME=LIMIT", value_parser = parse_limit)]
         limits: Vec<(String, String)>,
         /// Limit each user and each team, instead of the whole project
@@ -59,8 +61,21 @@ pub(crate) async fn quota(app: &App, args: QuotaArgs) -> Result<()> {
     let management = app.management()?;
     let project = args.project.as_str();
     if let Some(command) = &args.command {
-        let change = |object: &mut Project| edit(&mut object.spec.quotas, command).map(|()| true);
+        let mut is_unbounded = false;
+        let change = |object: &mut Project| {
+            let limits_all = |project: &Project| project.quotas().project.contains_key(ALL_GPUS_QUOTA);
+            let was_bounded = limits_all(object);
+            edit(&mut object.spec.quotas, command)?;
+            is_unbounded = was_bounded && !limits_all(object);
+            Ok(true)
+        };
         management.api().try_update_with(project, change).await?;
+        if is_unbounded {
+            app.output.warn(&format!(
+                "GPU models without a limit of their own are now unlimited; to limit all together, run `hanse quota \
+                 set --project {project} {ALL_GPUS_QUOTA}=N`"
+            ));
+        }
     }
 
     let status = load(&management, project).await?;
@@ -103,7 +118,7 @@ pub(crate) async fn quota(app: &App, args: QuotaArgs) -> Result<()> {
 
 async fn load(management: &ManagementClient, project: &str) -> Result<QuotaStatus> {
     let object = management.api::<Project>().require(project).await?.into_inner();
-    if object.spec.quotas.is_empty() {
+    if object.quotas().is_empty() {
         return Ok(QuotaStatus::default());
     }
     let missing = || Error::failed(format!("the server did not report the usage of project {project}"));

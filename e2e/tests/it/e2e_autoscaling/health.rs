@@ -63,6 +63,7 @@ fn faulty_node_is_rebooted_and_then_quarantined() -> Result<()> {
     let xid = format!("ErrorCode:79 {} Recommended Action=RESTART_BM;", "NVRM ".repeat(40));
     installation.apply(MANAGEMENT, OBJECTS)?;
     hanse("project update default --allow-node-types=lab.*")?;
+    hanse("quota set nodeclaims.gpus=12")?;
     hanse(&format!(
         "create train --values {}",
         installation.write("vcluster.yaml", POOL)?

@@ -5,7 +5,7 @@ use crate::occupancy::Occupancy;
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::nodes::capacity::{GpuCapacity, ProjectGpus, RegionGpus};
-use hanse_api::nodes::labels::GPU_QUOTA_PREFIX;
+use hanse_api::nodes::labels::{ALL_GPUS_QUOTA, GPU_QUOTA_PREFIX};
 use hanse_api::nodes::{GpuReservation, NodeClaim, NodeType, gpus};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,11 +65,23 @@ pub fn capacity_report(
     }
 
     for project in projects {
-        for (key, quota) in project.spec.quotas.node_limits() {
+        let limits = project.quotas().node_limits();
+        for (key, quota) in &limits {
             if let Some(model) = key.strip_prefix(GPU_QUOTA_PREFIX) {
                 let rows = models.entry(model.to_owned()).or_default();
-                rows.projects.entry(&project.metadata.name).or_default().quota = Some(whole_units(quota));
+                rows.projects.entry(&project.metadata.name).or_default().quota = Some(whole_units(*quota));
             }
+        }
+
+        // The limit on all models also bounds each of them.
+        let Some(total) = limits.get(ALL_GPUS_QUOTA).copied().map(whole_units) else {
+            continue;
+        };
+        for row in models
+            .values_mut()
+            .filter_map(|rows| rows.projects.get_mut(project.name()))
+        {
+            row.quota = Some(row.quota.map_or(total, |own| own.min(total)));
         }
     }
 

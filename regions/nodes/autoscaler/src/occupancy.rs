@@ -11,10 +11,10 @@ use crate::reservation::{Reservable, Window};
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::access::project::node_type_remedy;
-use hanse_api::access::quota::node_amounts;
+use hanse_api::access::quota::{is_gpu_limit, node_amounts};
 use hanse_api::nodes::claim::{Allocation, Release};
 use hanse_api::nodes::gpu_reservation::GpuReservationSpec;
-use hanse_api::nodes::labels::GPU_QUOTA_PREFIX;
+use hanse_api::nodes::labels::{ALL_GPUS_QUOTA, GPU_QUOTA_PREFIX};
 use hanse_api::nodes::{GpuReservation, NodeClaim, NodeType};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,6 +117,9 @@ impl Usage {
         };
         if let Some(model) = key.strip_prefix(GPU_QUOTA_PREFIX) {
             return count(&usage.gpus, model);
+        }
+        if key == ALL_GPUS_QUOTA {
+            return usage.gpus.values().sum();
         }
         let providers = usage.providers.iter();
         let counted = providers.filter(|(provider, _)| node_amounts(provider, "", 0).contains_key(key));
@@ -377,18 +380,18 @@ impl Occupancy {
 
     fn quotas(&self, project: &Project, provider: &str, machine: &Allocation) -> Vec<Limit> {
         let name = &project.metadata.name;
-        let quotas = project.spec.quotas.node_limits();
+        let quotas = project.quotas().node_limits();
         let mut limits = Vec::new();
         for (key, needed) in node_amounts(provider, &machine.gpu_model, machine.gpus) {
             let Some(&quota) = quotas.get(&key) else { continue };
-            let reason = if key.starts_with(GPU_QUOTA_PREFIX) {
+            let reason = if is_gpu_limit(&key) {
                 "GpuQuotaExceeded"
             } else {
                 "NodeQuotaExceeded"
             };
             let message = format!(
                 "more nodes would exceed the quota {key}={quota} of project {name}; release other nodes, or ask an \
-                 administrator to raise it with `hanse quota set`"
+                 administrator to raise it with `hanse quota set --project {name} {key}=N`"
             );
             limits.push(Limit {
                 key: format!("quota/{key}"),

@@ -62,7 +62,7 @@ impl AllocationGuard {
         }
 
         if let Some(project) = cache.project(claim.namespace()) {
-            let limits = project.spec.quotas.node_limits();
+            let limits = project.quotas().node_limits();
             let amounts = node_amounts(&claim.spec.provider_ref, &machine.gpu_model, machine.gpus);
             if limits.keys().any(|name| amounts.contains_key(name)) {
                 self.raised.insert(Scope::new(Class::Nodes, claim.namespace()));

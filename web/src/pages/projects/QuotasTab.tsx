@@ -24,6 +24,7 @@ import { ALL, templatePolicy } from './policy';
 import classes from './projects.module.css';
 import { QuotaMeter } from './QuotaMeter';
 import {
+  ALL_GPUS_QUOTA,
   formatAmount,
   GPU_QUOTA,
   parseQuantity,
@@ -45,7 +46,8 @@ export function QuotasTab({ project }: { project: Project }) {
 
   const counted = projects?.find(({ metadata }) => metadata.uid === project.metadata.uid);
   const { quotas } = project.spec ?? {};
-  const hasLimits = Object.keys({ ...quotas?.project, ...quotas?.user }).length > 0;
+  const hasDefault = project.status?.defaultGpuQuota !== undefined;
+  const hasLimits = hasDefault || Object.keys({ ...quotas?.project, ...quotas?.user }).length > 0;
   const isCutOff = counted && quotaStatus(counted).allowances?.some(({ cutOffSince }) => cutOffSince);
 
   const edit = (
@@ -224,7 +226,8 @@ function EditQuotas({ project, onClose }: { project: Project; onClose: () => voi
   const allowed = useQuery(allowedQuery(project, 'nodetypes')).data;
 
   const models = gpuModels(allowed?.nodeTypes);
-  const nodeLimits = [...models.map((model) => GPU_QUOTA + model), 'nodeclaims'];
+  const nodeLimits = [...models.map((model) => GPU_QUOTA + model), ALL_GPUS_QUOTA, 'nodeclaims'];
+  const defaultGpus = project.status?.defaultGpuQuota;
 
   return (
     <FormDrawer
@@ -238,6 +241,7 @@ function EditQuotas({ project, onClose }: { project: Project; onClose: () => voi
       <Text c="dimmed" size="xs">
         A limit below the current usage deletes nothing. A limit such as gpu.hanse.dev/h100 counts the GPUs of that
         model in the project's nodes, in all regions.
+        {defaultGpus !== undefined && ` Without any limit on GPUs, ${ALL_GPUS_QUOTA} is ${defaultGpus}.`}
       </Text>
     </FormDrawer>
   );

@@ -76,6 +76,9 @@ export const QUOTA_LABELS = new Map([
 /** Prefix of a limit on the GPUs of one model. */
 export const GPU_QUOTA = 'gpu.hanse.dev/';
 
+/** Name of the limit on the GPUs of all models together. */
+export const ALL_GPUS_QUOTA = 'nodeclaims.gpus';
+
 /** Returns a warning if a limit names a GPU model that is not among `models`. */
 export function unknownModelWarning(resource: string, models: string[]): string | undefined {
   const model = resource.slice(GPU_QUOTA.length);
@@ -86,6 +89,7 @@ export function unknownModelWarning(resource: string, models: string[]): string 
 
 export function quotaLabel(resource: string): string {
   if (resource.startsWith(GPU_QUOTA)) return `${resource.slice(GPU_QUOTA.length)} GPUs`;
+  if (resource === ALL_GPUS_QUOTA) return 'GPUs of all machines';
   if (resource === 'nodeclaims') return 'Node claims';
   if (resource === 'count/pods') return 'Pods, including finished ones';
   const [base = '', template] = resource.split('.template=');
@@ -139,7 +143,9 @@ export function usageOf(project: Project): QuotaUsage[] {
 /** Returns a number that changes when a limit changes, or anything about a tenant cluster that quotas count. */
 export function usageFingerprint(projects: Project[], tenants: Tenant[]): number {
   const texts = [
-    ...projects.map(({ metadata, spec }) => JSON.stringify([metadata.uid, spec?.quotas])),
+    ...projects.map(({ metadata, spec, status }) =>
+      JSON.stringify([metadata.uid, spec?.quotas, status?.defaultGpuQuota]),
+    ),
     ...tenants.map(({ metadata, spec, status }) =>
       [
         metadata.uid,

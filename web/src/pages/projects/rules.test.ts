@@ -137,6 +137,7 @@ test('a project without lists may use simulated node types and all profiles', ()
 test.each([
   ['gpu.hanse.dev/h100', 'h100 GPUs'],
   ['nodeclaims', 'Node claims'],
+  ['nodeclaims.gpus', 'GPUs of all machines'],
   ['nodeclaims.provider=aws', 'nodeclaims.provider=aws'],
 ])('the limit %s is labelled "%s"', (resource, label) => expect(quotaLabel(resource)).toBe(label));
 

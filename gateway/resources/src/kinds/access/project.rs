@@ -90,7 +90,8 @@ impl TypedKind for Projects {
             },
         ],
         listing: Listing::CopiedUnless(|stored| {
-            std::str::from_utf8(stored).is_ok_and(|text| text.contains("\"quotas\":"))
+            let has_quotas = |text: &str| text.contains("\"quotas\":") || text.contains("\"defaultGpuQuota\":");
+            std::str::from_utf8(stored).is_ok_and(has_quotas)
         }),
         ..KindInfo::of::<Self::Object>(&PROJECTS)
     };
@@ -110,6 +111,7 @@ impl TypedKind for Projects {
         );
         let Some(old) = old else { return errors };
         errors.extend(argocd::validate_status(old, new));
+        errors.extend(quotas::validate_status(old, new));
 
         let has_finalizer = |project: &Project| {
             let finalizers = &project.metadata.finalizers;
@@ -125,6 +127,7 @@ impl TypedKind for Projects {
     }
 
     async fn mutate(authz: AuthzContext<'_>, old: Option<&Project>, new: &mut Project) -> ApiResult<()> {
+        quotas::set_default(&authz.backend.objects, old, new).await?;
         argocd::admit_project(authz, old, new).await
     }
 

@@ -78,7 +78,7 @@ impl<'a> Choices<'a> {
         candidates.sort_by_key(|candidate| (Reverse(candidate.reservable.gpus), candidate.reservable.cost));
 
         let mut quotas = BTreeMap::new();
-        for (key, quota) in project.spec.quotas.node_limits() {
+        for (key, quota) in project.quotas().node_limits() {
             let used = moments.iter().map(|open| quota_use(inventory, project, &key, open));
             let left = whole_units(quota).saturating_sub(used.max().unwrap_or(0));
             quotas.insert(key, left);

@@ -5,10 +5,9 @@ use super::{Limit, Occupancy};
 use crate::blocker::Blocker;
 use crate::machine::whole_units;
 use hanse_api::access::Project;
-use hanse_api::access::quota::{Amounts, node_amounts};
+use hanse_api::access::quota::{Amounts, is_gpu_limit, node_amounts};
 use hanse_api::nodes::NodeType;
 use hanse_api::nodes::claim::Allocation;
-use hanse_api::nodes::labels::GPU_QUOTA_PREFIX;
 use hanse_api::quantity::Quantity;
 
 /// Prefixes of the keys of the limits that all projects share.
@@ -69,7 +68,7 @@ impl Occupancy {
     /// Returns the quotas on the machines of `project`.
     pub fn project_totals(&self, project: &Project) -> Totals {
         let mut totals = Totals::default();
-        for (key, limit) in project.spec.quotas.node_limits() {
+        for (key, limit) in project.quotas().node_limits() {
             let used = self.usage.quota_use(project.name(), &key);
             totals.insert(key, whole_units(limit), used);
         }
@@ -130,7 +129,7 @@ fn blocker(key: &str, machine: &Allocation, is_used_up: bool) -> Blocker {
             "GpusReserved",
             format!("the unreserved machines of node type {}", machine.node_type),
         )
-    } else if key.starts_with(GPU_QUOTA_PREFIX) {
+    } else if is_gpu_limit(key) {
         ("GpuQuotaExceeded", format!("the project's quota {key}"))
     } else {
         ("NodeQuotaExceeded", format!("the project's quota {key}"))

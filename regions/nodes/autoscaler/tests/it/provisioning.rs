@@ -158,6 +158,13 @@ fn pod_without_a_node_gets_a_reason_and_a_remedy() {
     );
     let change: Change = |s, _| s.project.spec.quotas.project = map(&[("gpu.hanse.dev/h100", "0")]);
     check(gpu(), change, "GpuQuotaExceeded", "gpu.hanse.dev/h100=0");
+    let change: Change = |s, _| s.project.status.default_gpu_quota = Some(0);
+    check(
+        gpu(),
+        change,
+        "GpuQuotaExceeded",
+        "hanse quota set --project research nodeclaims.gpus=N",
+    );
     let change: Change = |s, _| s.project.spec.quotas.project = map(&[("nodeclaims", "0")]);
     check(cpu(), change, "NodeQuotaExceeded", "nodeclaims=0");
     check(
