@@ -3,8 +3,8 @@
 use crate::app::App;
 use crate::output::table::sanitize;
 use clap::Args;
-use hanse_api::tenants::InstanceKind;
 use hanse_local::error::{Error, Result};
+use std::fmt::Display;
 
 /// Maximum number of confirmations of one request whose loss keeps changing.
 const MAX_CONFIRMATIONS: usize = 5;
@@ -12,7 +12,7 @@ const MAX_CONFIRMATIONS: usize = 5;
 /// The `--yes` flag.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct ConfirmArgs {
-    /// Do not ask before data, machines or running work are lost
+    /// Do not ask before data, machines, running work or protection against failures are lost
     #[arg(short, long)]
     pub(crate) yes: bool,
 }
@@ -35,11 +35,11 @@ impl ConfirmArgs {
     }
 
     /// Sends a request with an empty confirmation code. If the server refuses it because of a loss, shows that, asks,
-    /// and sends it again with the server's code.
+    /// and sends it again with the server's code. `kind` is the noun for the object `name`.
     pub(crate) async fn send<T, F: Future<Output = Result<T>>>(
         self,
         app: &App,
-        kind: InstanceKind,
+        kind: impl Display,
         name: &str,
         request: impl Fn(String) -> F,
     ) -> Result<T> {

@@ -514,7 +514,7 @@ move_back() {
   hanse move train --to local-eu
   runs_on local-eu pod
   wait_for_replicas
-  hanse cluster remove machine --keep-agent
+  hanse cluster remove machine --keep-agent --yes
 }
 
 start_lab() { start_cluster lab; }

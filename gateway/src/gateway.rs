@@ -12,6 +12,7 @@ use crate::router::router;
 use crate::sleep::SleepTracker;
 use crate::state::GatewayState;
 use crate::web_ui::WebUi;
+use hanse_api::fleet::SurvivalLevel;
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_api::ownership::Propagation;
 use hanse_api::status::{ApiResult, Reason};
@@ -41,11 +42,12 @@ use hanse_oidc::config::watch_providers;
 use hanse_oidc::revalidation::revalidate_identities;
 use hanse_resources::cleanup;
 use hanse_resources::context::{Context, Inspector, LatestSamples, PublicNames};
-use hanse_resources::kinds::SERVED_KINDS;
+use hanse_resources::kinds::{SERVED_KINDS, count_by_survival};
 use hanse_resources::template_metrics::TemplateMetrics;
 use hanse_shares::Meter;
 use hanse_state::objects::{ObjectKey, Op, Stored, StoredObject};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -132,6 +134,21 @@ impl Gateway {
     /// cluster with a UID. It must be cheap, because anonymous clients choose the UID.
     pub fn serve_issuers(&self, find_name: impl Fn(&str) -> Option<(String, String)> + Send + Sync + 'static) {
         self.state.tenant_names.get_or_init(|| Box::new(find_name));
+    }
+
+    /// Sets the function that returns the slots which are used on each connected cluster. They decide whether a tenant
+    /// cluster could fail over.
+    pub fn set_host_loads(&self, read: impl Fn() -> BTreeMap<String, usize> + Send + Sync + 'static) {
+        self.state.context.host_loads.get_or_init(|| Box::new(read));
+    }
+
+    /// Returns the number of tenant clusters by what they survive. It reads all of them.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the store fails.
+    pub async fn count_by_survival(&self) -> ApiResult<BTreeMap<SurvivalLevel, i64>> {
+        count_by_survival(&self.state.context).await
     }
 
     /// Returns the authorizer, for controllers that act with a user's permissions.
@@ -267,6 +284,7 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
         admission_warnings: Arc::default(),
         templates: TemplateMetrics::new(&deps.metrics),
         cluster_status: Arc::clone(&deps.cluster_status),
+        host_loads: Arc::default(),
         ca_sha256: deps.ca_sha256.as_str().into(),
         outbound: deps.outbound.clone(),
         public_names: public_names(deps),

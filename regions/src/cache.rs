@@ -417,8 +417,7 @@ impl ManagementCache {
     /// Returns true if more than half of the agents look dead, so that this server is the likelier cause.
     pub fn most_agents_lost(&self) -> bool {
         let (lost, expected) = self.lost_agents();
-        // The only host of a region says nothing about the network.
-        lost * 2 > expected && (self.registry.is_none() || lost > 1)
+        hanse_api::fleet::placement::is_failover_suspended(lost, expected, self.registry.is_some())
     }
 
     /// Returns the region of `cluster`, which may be empty, or `None` if the cluster is unknown.

@@ -1,10 +1,11 @@
-//! Metrics of Raft and of the tunnel, and the endpoint that serves all metrics of a server.
+//! Metrics of Raft, of the tunnel and of what tenant clusters survive, and the endpoint for all metrics of a server.
 
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use hanse_base::clock::SharedClock;
 use hanse_base::supervisor::Supervisor;
 use hanse_consensus::Node;
+use hanse_gateway::Gateway;
 use hanse_state::Store;
 use hanse_state::engine::SharedEngine;
 use hanse_state::store::Role;
@@ -13,6 +14,9 @@ use hanse_telemetry::metrics_endpoint;
 use hanse_tunnel::{Hub, Transport};
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// Shortest time between two counts of what tenant clusters survive.
+const SURVIVAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Exports the metrics of the process and of Raft, and opens the endpoint if it is configured.
 pub(crate) async fn start(
@@ -51,6 +55,41 @@ pub(crate) fn export_engine(registry: &Registry, engine: SharedEngine) {
         let help = "Memory in bytes that holds RocksDB's memtables and block cache";
         vec![gauge_value("hanse_engine_cache_bytes", help, engine.cache_size())]
     });
+}
+
+/// Exports the number of tenant clusters by what they survive while this server leads the management group, until the
+/// future is dropped.
+pub(crate) async fn export_survival(registry: Registry, node: Node, gateway: Gateway, clock: SharedClock) {
+    let help = "Number of tenant clusters by the largest loss that they survive";
+    let gauge = metrics::register(
+        &registry,
+        metrics::gauge_vec("hanse_tenants_surviving", help, &["level"]),
+    );
+
+    let mut interval = SURVIVAL_INTERVAL;
+    loop {
+        clock.sleep(interval).await;
+        if node.management().status().role != Role::Leader {
+            gauge.reset();
+            continue;
+        }
+
+        let began = clock.mono();
+        match Box::pin(gateway.count_by_survival()).await {
+            Ok(counts) => {
+                for (level, count) in counts {
+                    gauge.with_label_values(&[level.as_str()]).set(count);
+                }
+            }
+            Err(error) => {
+                tracing::warn!(error = error.message, "cannot count what tenant clusters survive");
+                gauge.reset();
+            }
+        }
+
+        // Counting reads every tenant cluster, so it gets a small part of the time.
+        interval = SURVIVAL_INTERVAL.max(clock.mono().saturating_sub(began) * 30);
+    }
 }
 
 /// Exports which transport agents and nodes use, and the shares of the tunnel.

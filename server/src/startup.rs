@@ -382,7 +382,10 @@ impl<'a> Startup<'a> {
         let files = crate::snapshots::files(&backups, &storage, &gateway, &self.config.region);
         let regions = self.start_management_controllers(manager, &shared, files);
         self.spawn_drills(hub, signer, &regions);
-        install(&handlers, regions.clone(), gateway);
+        install(&handlers, regions.clone(), gateway.clone());
+        let survival =
+            crate::metrics::export_survival(self.metrics.clone(), self.node.clone(), gateway, Arc::clone(self.clock));
+        spawn_until_shutdown(self.context, "survival metrics", survival);
         crate::metrics::start(self.config, self.node, self.metrics, self.clock, self.supervisor).await?;
         self.spawn_bootstrap();
         tokio::select! {
@@ -810,6 +813,8 @@ async fn wait_for_shutdown(config: &ServerConfig, context: &ProcessContext) -> R
 fn install(handlers: &TunnelHandlers, regions: Regions, gateway: Gateway) {
     let hosts = regions.hosts().clone();
     gateway.serve_issuers(move |uid| hosts.namespaced_name(uid));
+    let hosts = regions.hosts().clone();
+    gateway.set_host_loads(move || hosts.loads());
     let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
     debug_assert!(first, "both are started once");
 }

@@ -2,6 +2,7 @@
 //!
 //! The status is a copy of what the storage has. A server reads the storage again before it takes a backup.
 
+use crate::meta::Object;
 use crate::services::retention::{MAX_CLOCK_SKEW, Schedule};
 use crate::{Condition, Conditions, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,18 @@ pub const INCOMPLETE: &str = "Incomplete";
 pub const RETENTION_FAILED: &str = "RetentionFailed";
 /// Maximum number of backups in the status.
 const MAX_LISTED_BACKUPS: usize = 1000;
+
+/// The stored state of one series of backups.
+pub type BackupState = Object<LatestTenants, BackupStatus>;
+
+/// The tenants in the newest complete backup of a series. The series from which they have moved cannot read its
+/// storage, and need to know when their own copy has a replacement.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LatestTenants {
+    /// Their IDs.
+    pub ids: Vec<String>,
+}
 
 /// A stored backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -24,6 +24,8 @@ pub mod store_choice;
 pub mod store_group;
 pub mod store_repair;
 pub mod store_status;
+pub mod survival;
+pub mod survival_status;
 pub mod uptime;
 pub mod version_skew;
 
@@ -42,3 +44,4 @@ pub use region::{RaftGroupName, Region, RegionSpec, RegionStatus};
 pub use server::{MemberRole, ReplicaStatus, RoundTrip, Server, ServerSpec, ServerStatus};
 pub use store_group::{StoreClass, StoreGroup, StoreGroupIds, StoreGroupSpec, StoreGroupStatus};
 pub use store_status::{MigrationPhase, MigrationStatus, StoreStatus};
+pub use survival_status::{Survival, SurvivalLevel};

@@ -163,6 +163,12 @@ pub fn required_version<'a>(tenant: &'a VirtualClusterInstance, requested: Optio
     known.and_then(|version| version.split(['-', '+']).next()).or(requested)
 }
 
+/// Returns true if so many of the `expected` agents are `lost` that the observer is the likelier cause, and nothing
+/// fails over. The only host of a regional registry says nothing about the network.
+pub const fn is_failover_suspended(lost: usize, expected: usize, is_regional: bool) -> bool {
+    lost * 2 > expected && (!is_regional || lost > 1)
+}
+
 /// Facts about a connected cluster and a tenant cluster that their objects do not contain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HostFacts<'a> {
@@ -273,6 +279,11 @@ impl Candidate {
         }
     }
 
+    /// Returns true if the cluster can take the tenant.
+    pub fn fits(&self) -> bool {
+        self.problem().is_none()
+    }
+
     /// Returns the reason why the cluster cannot take the tenant, and the remedy.
     fn problem(&self) -> Option<(&'static str, &'static str)> {
         if self.allowed && self.runtime_problem.is_some() {
@@ -341,7 +352,7 @@ pub struct PlacementRequest {
 pub fn choose<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Result<&'a Candidate, PlacementError> {
     matching(request, candidates)
         .into_iter()
-        .filter(|c| c.problem().is_none())
+        .filter(|c| c.fits())
         .min_by_key(|&c| {
             (
                 c.must_download,

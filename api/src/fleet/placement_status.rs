@@ -127,4 +127,7 @@ pub struct MoveRequest {
     /// Connected cluster that hosts it now. In a request, it is an optional precondition.
     #[serde(skip_serializing_if = "is_default")]
     pub from: String,
+    /// Region to which `storeGroup` binds the control plane, if that group is regional. Only the response has it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub region: String,
 }

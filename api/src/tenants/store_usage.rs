@@ -16,12 +16,15 @@ pub const TOO_MANY_EVENTS: &str = "TooManyEvents";
 
 /// What a tenant cluster stores. It is updated when an amount has changed by about 5 %.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub struct StoreUsage {
     /// All objects apart from Events.
     pub objects: ShareUsage,
     /// Kubernetes Events, which have their own limits.
     pub events: ShareUsage,
+    /// True if a vCluster has volume claims, which tie it to its host. Absent under the other runtimes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub has_volume_claims: Option<bool>,
 }
 
 /// Usage and limits of one part of a tenant cluster's store.

@@ -272,6 +272,10 @@ pub struct VciStatus {
     /// How much of its store it uses. Absent until that is first measured, and if its state is in its host cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store_usage: Option<Box<super::store_usage::StoreUsage>>,
+    /// Which failures it survives, and its last backup. Computed for a get or a list with `?extended=live`.
+    #[serde(skip_serializing)]
+    #[schemars(!skip_serializing)]
+    pub survival: Option<Box<crate::fleet::survival_status::Survival>>,
     /// The latest restore from a snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<Box<crate::services::restore::RestoreStatus>>,

@@ -31,7 +31,7 @@ async fn tenant(installation: &Installation, name: String, region: &str, runtime
     // Only tenants of one group compete for a log.
     let (group, _) = installation.store_group(&name)?;
     if group != REGIONS[0] {
-        installation.hanse(&["move", &name, "--store-group", REGIONS[0]])?;
+        installation.hanse(&["move", &name, "--store-group", REGIONS[0], "--yes"])?;
     }
 
     let socket = installation

@@ -69,7 +69,7 @@ async fn time_move(access: &Access, client: &Client, group: &str) -> Result<Figu
 
     let started = Instant::now();
     access
-        .hanse(&["move", LOCAL, "--project", PROJECT, "--store-group", group])
+        .hanse(&["move", LOCAL, "--project", PROJECT, "--store-group", group, "--yes"])
         .await?;
     let time = started.elapsed();
     writes.wait_for_acks(5).await?;

@@ -386,7 +386,7 @@ impl<'a> Rehearsal<'a> {
         let listed = servers(&self.site.installation)?;
         for name in lost.iter().map(|region| self.name(region)) {
             if listed.iter().any(|server| server["metadata"]["name"] == name) {
-                self.site.run(&format!("server remove {name}"))?;
+                self.site.run(&format!("server remove {name} --yes"))?;
             }
         }
 
@@ -406,7 +406,7 @@ impl<'a> Rehearsal<'a> {
     fn name_members(&self) -> Result<()> {
         let voter = self.name(self.voter);
         let learner = self.name(self.learner);
-        let line = format!("store-group update {GROUP} --voters {voter} --learner {learner}");
+        let line = format!("store-group update {GROUP} --voters {voter} --learner {learner} --yes");
         self.site.run(&line).map(drop)
     }
 

@@ -58,6 +58,7 @@ pub(super) async fn migrate(lab: &mut Lab, victim: Victim, step: &str) -> Result
         "--store-group",
         target,
         "--no-wait",
+        "--yes",
     ];
     // The kill may cut off the response.
     let (response, fault) = tokio::join!(access.hanse(&args), kill);

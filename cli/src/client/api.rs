@@ -48,8 +48,10 @@ pub(crate) struct Api<K> {
     pub(crate) client: ManagementClient,
     kind: KindName,
     namespace: Option<String>,
-    /// Query of creations and updates.
+    /// Query of creations, updates and deletions.
     write_query: &'static str,
+    /// True if gets and lists ask for the fields that depend on the live state of the servers.
+    is_live: bool,
     is_lenient: bool,
     /// Part of the query of lists that selects by label.
     selector: String,
@@ -69,6 +71,7 @@ impl ManagementClient {
             kind: *kind,
             namespace: None,
             write_query: "",
+            is_live: false,
             is_lenient: false,
             selector: String::new(),
             object: PhantomData,
@@ -95,9 +98,15 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         self
     }
 
-    /// Lets the server check creations and updates without storing them.
+    /// Lets the server check creations, updates and deletions without storing them.
     pub(crate) const fn dry_run(mut self, enabled: bool) -> Self {
         self.write_query = if enabled { "?dryRun=All" } else { "" };
+        self
+    }
+
+    /// Lets gets and lists return `status.survival`. They then wait briefly for servers that do not respond.
+    pub(crate) const fn live(mut self, enabled: bool) -> Self {
+        self.is_live = enabled;
         self
     }
 
@@ -152,7 +161,8 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         if !self.is_valid(name) {
             return Ok(None);
         }
-        let Verbatim(document) = match self.client.fetch::<Verbatim>(&self.path(name)).await {
+        let path = self.path(name) + if self.is_live { "?extended=live" } else { "" };
+        let Verbatim(document) = match self.client.fetch::<Verbatim>(&path).await {
             Err(error) if error.kind() == ErrorClass::NotFound => return Ok(None),
             result => result?,
         };
@@ -258,6 +268,7 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         mut visit: impl FnMut(Value) -> Result<()>,
     ) -> Result<()> {
         let base = self.collection();
+        let live = if self.is_live { "&extended=live" } else { "" };
         let mut position = match revision {
             Some(revision) => format!("&resourceVersion={revision}&resourceVersionMatch=Exact"),
             None => String::new(),
@@ -266,7 +277,7 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
         for _page in 0..MAX_PAGES {
             let page: Page = self
                 .client
-                .fetch(&format!("{base}?limit={PAGE_SIZE}{}{position}", self.selector))
+                .fetch(&format!("{base}?limit={PAGE_SIZE}{}{live}{position}", self.selector))
                 .await?;
             page.items.into_iter().try_for_each(&mut visit)?;
 
@@ -357,7 +368,7 @@ impl<K: Clone + Serialize + DeserializeOwned> Api<K> {
     /// Deletes the object, and returns the server's warnings. Returns `None` if it did not exist.
     pub(crate) async fn delete(&self, name: &str) -> Result<Option<Vec<String>>> {
         if self.is_valid(name) {
-            self.client.delete(self.path(name)).await
+            self.client.delete(self.path(name) + self.write_query).await
         } else {
             Ok(None)
         }

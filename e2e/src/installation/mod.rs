@@ -266,7 +266,13 @@ impl Installation {
     /// Returns an error if the placement policy cannot be created or selected.
     pub fn disable_failover(&self) -> Result<()> {
         self.hanse(&["placement-policy", "create", "no-failover", "--failover=false"])?;
-        self.hanse(&["project", "update", self.project(), "--placement-policy", "no-failover"])?;
+        self.hanse(&[
+            "project",
+            "update",
+            self.project(),
+            "--placement-policy=no-failover",
+            "--yes",
+        ])?;
         Ok(())
     }
 

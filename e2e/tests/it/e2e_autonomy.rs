@@ -196,7 +196,9 @@ fn check_end_of_autonomy(site: &Installation, gateways: &[&String]) -> Result<()
 fn check_interrupted_migration(site: &Installation) -> Result<()> {
     let drill = start_drill(site, "20s")?;
     wait_for_text("Running", || site.hanse("drill list"))?;
-    eventually("the request", || step(site, "move bank --store-group eu --no-wait"))?;
+    eventually("the request", || {
+        step(site, "move bank --store-group eu --no-wait --yes")
+    })?;
     finish_drill(site, drill)?;
     wait_for_output("eu", || Ok(site.store_group("bank")?.0))?;
     wait_for_text("after=failover", || {

@@ -89,7 +89,7 @@ async fn check_moves(site: &Installation) -> Result<()> {
     writes.wait_for_acks(ACKS).await?;
     for group in ["eu-local", "eu"] {
         let started = std::time::Instant::now();
-        step(site, &format!("move shop --store-group {group}"))?;
+        step(site, &format!("move shop --store-group {group} --yes"))?;
         ensure!(site.store_group("shop")?.0 == group);
         writes.wait_for_acks(ACKS).await?;
         writes.print_outage("store moved", started);
@@ -127,7 +127,7 @@ fn check_quorum_loss(site: &Installation, servers: &mut [JoiningServer; 2]) -> R
     eventually("a write with two voters", || {
         site.kubectl(BANK, "label configmap marker voters=2 --overwrite")
     })?;
-    refused(site, "server remove eu-3 --no-wait", "eu-local")?;
+    refused(site, "server remove eu-3 --no-wait --yes", "eu-local")?;
     servers[1].stop()?;
     wait_for_group(site, "no quorum", |status| status["ready"] == false)?;
     ensure!(
@@ -223,7 +223,7 @@ fn regional_group_is_restored_from_its_own_backup() -> Result<()> {
     ensure!(eventually("a write", || write(&site, BANK, "new"))? > seen);
     ensure!(search(&site, REGIONAL, "h/regions/us")?.is_empty());
 
-    step(&site, "move bank --store-group eu")?;
+    step(&site, "move bank --store-group eu --yes")?;
     step(&site, "store-group delete eu-local --yes")?;
     eventually("the removal", || {
         site.hanse("store-group list")
@@ -476,7 +476,7 @@ fn lose_target_in_the_copy(site: &Installation) -> Result<()> {
 
     eventually("a partial copy", || {
         // The coordinator drops the request until it has noticed that the group is back.
-        step(site, "move bank --store-group us-local --no-wait")?;
+        step(site, "move bank --store-group us-local --no-wait --yes")?;
         let store = site.json("get bank")?["status"]["store"].take();
         ensure!(store["migration"]["copiedBytes"].as_u64() > Some(0), "{store}");
         Ok(())
@@ -525,9 +525,9 @@ fn move_is_aborted_while_its_target_is_down() -> Result<()> {
     wait_for_autonomy()?;
     eventually("a write", || write(&site, BANK, "written-off"))?;
 
-    step(&site, "move bank --store-group eu")?;
+    step(&site, "move bank --store-group eu --yes")?;
     step(&site, "start us")?;
-    eventually("the move", || step(&site, "move bank --store-group us-local"))?;
+    eventually("the move", || step(&site, "move bank --store-group us-local --yes"))?;
     wait_for_text("written-off", || site.kubectl(BANK, "get configmaps"))?;
     site.finish()
 }

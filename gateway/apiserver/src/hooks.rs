@@ -18,6 +18,9 @@ pub struct Caller<'a> {
     pub principal: &'a Principal,
     /// True if the client requested computed fields (`?extended=true`).
     pub extended: bool,
+    /// True if it also requested those that depend on the live state of servers (`?extended=live`). A watch could not
+    /// report their changes, so it never has them.
+    pub live: bool,
 }
 
 /// Conditions and side effects of deleting an object.

@@ -12,7 +12,8 @@ use hanse_auth::passwords::Passwords;
 use hanse_net::http_client::Guard;
 use hanse_oidc::config::Oidc;
 use hanse_state::objects::{Api, AuditAuthor};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 pub use hanse_nodes::Inspector;
 pub use hanse_nodes::gpu_activity::LatestSamples;
@@ -42,6 +43,8 @@ pub struct Context {
     pub gpu_samples: LatestSamples,
     /// Live status of the servers.
     pub cluster_status: Arc<dyn ClusterStatus>,
+    /// Reads the controllers' cache. It is set when they start.
+    pub host_loads: Arc<OnceLock<HostLoads>>,
     /// SHA-256 of the installation's CA certificate, for enrolment tokens.
     pub ca_sha256: Arc<str>,
     /// The installation's CA certificates in PEM, for kubeconfigs and agents.
@@ -56,6 +59,9 @@ pub struct Context {
 
 /// Returns true if the gateway serves a public certificate for a host name.
 pub type PublicNames = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
+/// Returns the slots that are used on each connected cluster.
+pub type HostLoads = Box<dyn Fn() -> BTreeMap<String, usize> + Send + Sync>;
 
 impl Context {
     /// Returns the stored objects of type `K`.

@@ -10,8 +10,10 @@ use hanse_api::tenants::config::objects::ObjectBundle;
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_controller::{ObjectRef, SharedCache};
 use hanse_state::PerGroup;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::status;
 use crate::cache::ManagementCache;
 use crate::space_cache;
 
@@ -111,6 +113,16 @@ impl Hosts {
             cache
                 .host_of(tenant)
                 .map(|s| (s.object.spec.cluster.clone(), s.object.spec.epochs.current()))
+        })
+    }
+
+    /// Returns the slots that are used on each connected cluster.
+    pub fn loads(&self) -> BTreeMap<String, usize> {
+        self.cache.read(|cache| {
+            let clusters = cache.clusters.objects();
+            clusters
+                .map(|cluster| (cluster.name().to_owned(), status::load(cache, cluster)))
+                .collect()
         })
     }
 

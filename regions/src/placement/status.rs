@@ -70,7 +70,7 @@ pub(crate) fn candidates(
                 tenants: if slots == 0 {
                     cache.tenants_on(name)
                 } else {
-                    cache.load_of(name, || load(cache, cluster))
+                    load(cache, cluster)
                 },
                 capacity: cache.capacity_of(name),
             };
@@ -92,12 +92,12 @@ pub(super) fn slots(
 }
 
 /// Returns the number of slots that the tenants of `cluster` need.
-fn load(cache: &ManagementCache, cluster: &Cluster) -> usize {
+pub(super) fn load(cache: &ManagementCache, cluster: &Cluster) -> usize {
     let slots = |key: &ObjectRef| cache.tenants.object(key).map_or(1, |t| slots(cache, cluster, key, t));
-    match cluster.status.runtime {
+    cache.load_of(cluster.name(), || match cluster.status.runtime {
         Some(Runtime::Helm) => cache.hosted_by(cluster.name()).map(|(key, _)| slots(key)).sum(),
         _ => cache.active_on(cluster.name()).map(|(key, _)| slots(key)).sum(),
-    }
+    })
 }
 
 /// Returns true if a tenant cluster sleeps and has nothing on its host. A vCluster keeps its namespace there.

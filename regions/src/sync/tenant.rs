@@ -119,6 +119,7 @@ fn status(region: VciStatus, management: VciStatus) -> VciStatus {
         requested_key_rotation: management.requested_key_rotation,
         requested_credentials: management.requested_credentials,
         sleep_mode_config: management.sleep_mode_config,
+        survival: management.survival,
         snapshots: management.snapshots,
         deletion: management.deletion,
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use hanse_api::access::quota::CountedResource;
 use hanse_api::event::Notice;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::tenants::store_usage::{
@@ -18,6 +19,7 @@ use hanse_base::clock::timeout;
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome};
 use hanse_state::mvcc::limits::event_limits;
 use hanse_state::pb::command::{Ownership, SpaceState};
+use hanse_state::{Access, keys, pb};
 use hanse_telemetry::metrics::{self, MetricFamily, Registry};
 
 use crate::cache::{Change, ManagementCache};
@@ -70,9 +72,15 @@ impl Reconciler for StoreUsages {
 
     fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
         // A write would conflict with those that start a tenant cluster, and delay it.
+        let is_steady = |status: &VciStatus| match status.phase {
+            Phase::Ready => true,
+            // A vCluster may have got a volume claim just before its sleep.
+            Phase::Sleeping => status.helm.is_some(),
+            Phase::Pending | Phase::Failed => false,
+        };
         let tenants = cache.tenants.iter();
-        let ready = tenants.filter(|(_, tenant)| tenant.object.status.phase == Phase::Ready);
-        let own = ready.filter(|(key, _)| cache.scope_of_tenant(key) == self.scope);
+        let steady = tenants.filter(|(_, tenant)| is_steady(&tenant.object.status));
+        let own = steady.filter(|(key, _)| cache.scope_of_tenant(key) == self.scope);
         own.map(|(key, _)| key.clone()).collect()
     }
 
@@ -106,7 +114,15 @@ impl Reconciler for StoreUsages {
             return Ok(StepOutcome::Converged);
         }
 
-        let Some(report) = report(&step.tenant.status, usage_of(&state, step.limits)) else {
+        let mut usage = usage_of(&state, step.limits);
+        if step.tenant.status.helm.is_some() {
+            let read = has_volume_claims(ctx, &step.tenant);
+            let found = timeout(ctx.clock.as_ref(), READ_TIMEOUT, read).await;
+            let found = found.map_err(|_| StepError::Timeout("reading the volume claims"))?;
+            usage.has_volume_claims = Some(found?);
+        }
+
+        let Some(report) = report(&step.tenant.status, usage) else {
             return Ok(StepOutcome::Converged);
         };
 
@@ -126,6 +142,21 @@ impl Reconciler for StoreUsages {
     }
 }
 
+/// Returns true if the key space of `tenant` has a PersistentVolumeClaim.
+pub(crate) async fn has_volume_claims(ctx: &StepCtx, tenant: &VirtualClusterInstance) -> Result<bool, StepError> {
+    let prefix = CountedResource::CLAIMS.prefix;
+    let request = pb::RangeRequest {
+        key: prefix.into(),
+        range_end: keys::prefix_end(prefix.as_bytes()).into(),
+        limit: 1,
+        keys_only: true,
+        ..Default::default()
+    };
+    let access = Access::tenant(&tenant.metadata.uid);
+    let response = ctx.tenants.range(&access, request).await;
+    Ok(!response.map_err(StepError::TenantStore)?.kvs.is_empty())
+}
+
 fn usage_of(state: &SpaceState, limits: StoreLimits) -> StoreUsage {
     let event_limits = event_limits(limits);
     StoreUsage {
@@ -141,6 +172,7 @@ fn usage_of(state: &SpaceState, limits: StoreLimits) -> StoreUsage {
             keys: state.event_keys,
             max_keys: event_limits.keys,
         },
+        has_volume_claims: None,
     }
 }
 
@@ -164,7 +196,8 @@ fn report(status: &VciStatus, usage: StoreUsage) -> Option<Report> {
 
     let shown = status.store_usage.as_deref();
     let is_outdated = has_drifted(shown.map(|shown| shown.objects), usage.objects)
-        || has_drifted(shown.map(|shown| shown.events), usage.events);
+        || has_drifted(shown.map(|shown| shown.events), usage.events)
+        || shown.and_then(|shown| shown.has_volume_claims) != usage.has_volume_claims;
     (is_outdated || notice.is_some()).then_some(Report {
         usage,
         pressure,
@@ -195,7 +228,7 @@ fn pressure(usage: &StoreUsage, shown_reason: Option<&str>) -> Option<Condition>
             share.percent() >= percent
         }
     };
-    let StoreUsage { objects, events } = usage;
+    let StoreUsage { objects, events, .. } = usage;
     let raise = "ask an administrator to raise spec.storeBytes or spec.storeKeys";
 
     if reaches(objects, FULL_PERCENT, STORE_FULL) {
@@ -256,6 +289,7 @@ mod tests {
         StoreUsage {
             objects: share(object_mib),
             events: share(event_mib),
+            has_volume_claims: None,
         }
     }
 
@@ -291,6 +325,25 @@ mod tests {
                     status.conditions.set(pressure, 1, START);
                 }
             }
+        }
+    }
+
+    #[test]
+    fn first_and_last_volume_claim_are_reported_at_once() {
+        let mut status = VciStatus::default();
+        for (has_claims, is_written) in [
+            (false, true),
+            (false, false),
+            (true, true),
+            (true, false),
+            (false, true),
+        ] {
+            let measured = StoreUsage {
+                has_volume_claims: Some(has_claims),
+                ..usage(0, 0)
+            };
+            assert_eq!(report(&status, measured).is_some(), is_written, "{has_claims}");
+            status.store_usage = Some(Box::new(measured));
         }
     }
 

@@ -9,10 +9,11 @@ use super::online::LiveBackups;
 use hanse_api::Timestamp;
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::backup_schedule::{BACKUP_SCHEDULE_NAME, BackupSchedule, BackupScheduleSpec};
-use hanse_api::fleet::backup_status::{BackupSettings, BackupStatus, Failure, RETENTION_FAILED};
+use hanse_api::fleet::backup_status::{
+    BackupSettings, BackupState, BackupStatus, Failure, LatestTenants, RETENTION_FAILED,
+};
 use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::kinds::{BACKUP_STATES, RETAINED_STORES, TENANT_STORES};
-use hanse_api::meta::Object;
 use hanse_api::services::retention::{Schedule, ScheduleError};
 use hanse_base::backoff::Backoff;
 use hanse_base::clock::SharedClock;
@@ -23,7 +24,6 @@ use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use hanse_storage::backups::{Catalog, Contents};
 use hanse_storage::{Storage, StorageError, Storages};
 use hanse_telemetry::metrics::{self, MetricFamily, Registry, gauge_value, with_label};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,16 +37,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const BACKOFF: Backoff = Backoff::new(CHECK_INTERVAL, Duration::from_secs(900));
 /// Maximum number of tenants in [`LatestTenants`]. Other series keep their last copy of any further ones.
 const MAX_PUBLISHED_TENANTS: usize = 10_000;
-
-type BackupState = Object<LatestTenants, BackupStatus>;
-
-/// The tenants in the newest complete backup of a series. The series from which they have moved cannot read its
-/// storage, and need to know when their own copy has a replacement.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct LatestTenants {
-    ids: Vec<String>,
-}
 
 /// The reason why no backup was stored.
 #[derive(Debug, thiserror::Error)]

@@ -109,6 +109,8 @@ pub struct Loss {
     /// The APIs in use that an upgrade removes. They are no part of [`assess`], because an upgrade can come with any
     /// operation that is an update.
     pub removed_apis: Option<RemovedApis>,
+    /// How an update lowers what the tenant cluster survives. It is no part of [`assess`] either.
+    pub lowered_survival: Option<String>,
     /// Machines that can be released.
     pub machines: Vec<String>,
     /// Unfinished Jobs.
@@ -239,6 +241,7 @@ pub fn assess(
     let stops = |pod: &WebhookPod| operation.is_sleep() && (stops_all || nodes.contains(&pod.node));
     Loss {
         removed_apis: None,
+        lowered_survival: None,
         webhooks: webhooks::deadlocked(&workloads.webhooks, stops, !stops_all),
         pods: workloads
             .pods
@@ -317,6 +320,7 @@ impl Loss {
         };
 
         let mut lines = Vec::from_iter(self.removed_apis.iter().flat_map(RemovedApis::lines));
+        lines.extend(self.lowered_survival.as_deref().map(protection_line));
         for (noun, names) in kinds {
             if !names.is_empty() {
                 lines.push(line(noun, names));
@@ -370,24 +374,59 @@ impl Loss {
             restore
         ]);
         let is_idle = self.idleness();
-        let target = json!([target, self.removed_apis]);
+        let target = json!([target, self.removed_apis, self.lowered_survival]);
         let lost = json!([self.machines, self.volumes, self.webhooks, is_idle]);
-        let expected = digest(&json!([state, action, target, lost]));
+        let confirmation = Confirmation {
+            action: format!("{action} of {} {:?}", InstanceKind::of(instance), meta.name),
+            name: &meta.name,
+            state: json!([state, action, target, lost]),
+            losses: self.lines(),
+        };
+        confirmation.require(place, code)
+    }
+}
+
+/// Returns the line of a list of losses for a `lowering` of what tenant clusters survive.
+pub fn protection_line(lowering: &str) -> String {
+    format!("protection: {lowering}")
+}
+
+/// The question that a caller must answer with a code before a request is carried out.
+#[derive(Clone, Debug)]
+pub struct Confirmation<'a> {
+    /// The request, as in `a move of tenant cluster "shop"`.
+    pub action: String,
+    /// Name of its object.
+    pub name: &'a str,
+    /// What the code is bound to. It must change when the request is carried out.
+    pub state: Value,
+    /// What would be lost.
+    pub losses: Vec<String>,
+}
+
+impl Confirmation<'_> {
+    /// Checks that `code` is the answer. `place` says where the caller passes a code.
+    ///
+    /// # Errors
+    ///
+    /// Returns the status that [`Refusal::from_status`] reads.
+    pub fn require(self, place: &str, code: &str) -> ApiResult<()> {
+        let expected = digest(&self.state);
         if code == expected {
             return Ok(());
         }
 
         let message = format!(
-            "{action} of {} {:?} can lose {self}; to accept that, repeat the request with {place}={expected}",
-            InstanceKind::of(instance),
-            meta.name
+            "{} can lose {}; to accept that, repeat the request with {place}={expected}",
+            self.action,
+            self.losses.join("; ")
         );
 
         let refusal = Refusal {
-            losses: self.lines(),
+            losses: self.losses,
             code: expected,
         };
-        Err(Box::new(refusal.into_status(&meta.name, message)))
+        Err(Box::new(refusal.into_status(self.name, message)))
     }
 }
 

@@ -515,9 +515,19 @@ async fn wake(step: Step) -> Result<()> {
     patch_tenant(step, json!({ "metadata": { "annotations": annotations } })).await
 }
 
-async fn request_move(step: Step, request: Value) -> Result<()> {
+/// Requests a move, and confirms that the tenant cluster then survives less.
+async fn request_move(step: Step, mut request: Value) -> Result<()> {
     step.may_enter(text(&request, "/storeGroup"));
     let path = format!("{}/move", instance(step.tenant));
+    let response = step.operator().post(&path, &request).await;
+    let Some(code) = response
+        .confirmation_code()
+        .filter(|_| request["storeGroup"].is_string())
+    else {
+        return response.ok().map(drop);
+    };
+
+    request["confirmLoss"] = json!(code);
     step.operator().post(&path, &request).await.ok().map(drop)
 }
 

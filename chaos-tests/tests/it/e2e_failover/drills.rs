@@ -32,7 +32,7 @@ fn check_bad_input(installation: &Installation) -> Result<()> {
 
 fn check_drain(installation: &Installation, context: &str) -> Result<()> {
     installation.hanse("placement-policy create only-us --allowed-regions us")?;
-    installation.hanse("update work --placement-policy only-us")?;
+    installation.hanse("update work --placement-policy only-us --yes")?;
     ensure_fails(
         installation.hanse("region drain us --dry-run"),
         "cannot leave region us",

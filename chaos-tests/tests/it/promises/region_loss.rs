@@ -116,7 +116,7 @@ async fn clients_recover_when_a_server_is_killed() -> Result<()> {
     kill_and_restart(&installation, "server eu killed", "eu", &mut loads).await?;
     // The clients and the watch must also continue across a move of the store.
     ensure!(installation.store_group("work")?.0 == "us");
-    installation.hanse("move work --store-group ap")?;
+    installation.hanse("move work --store-group ap --yes")?;
     let (name, store) = installation.store_group("work")?;
     ensure!(name == "ap", "the store is in the group {name}");
     for (group, name) in [(0, "management group"), (store, "tenant store")] {

@@ -24,6 +24,7 @@ use hanse_api::access::project::{AllowedCluster, AllowedTemplate};
 use hanse_api::access::{Project, ProjectSpec};
 use hanse_api::kinds::{PROJECTS, SPACE_INSTANCES};
 use hanse_api::name::check_label;
+use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::{DeletedProject, VirtualClusterInstance};
 use hanse_local::error::{Error, ErrorClass, Result};
 use node_types::NodeTypeArgs;
@@ -84,6 +85,8 @@ pub(crate) enum ProjectCommand {
         placement: PlacementArgs,
         #[command(flatten)]
         nodes: NodeTypeArgs,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
     /// Delete a project and everything in it, including its tenant clusters
     Delete(ProjectDeleteArgs),
@@ -174,8 +177,10 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             templates,
             placement,
             nodes,
+            confirm,
         } => {
-            update(&management, &name, &templates, &placement, &nodes).await?;
+            let request = |code| update(&management, &name, &templates, &placement, &nodes, code);
+            confirm.send(app, "project", &name, request).await?;
             nodes.warn_about_unknown(app, &management).await;
             app.output.line(&format!("{name} updated"))
         }
@@ -235,12 +240,14 @@ pub(crate) fn new_project(name: &str, display_name: String) -> Project {
     Project::new(&PROJECTS, "", name, spec)
 }
 
+/// Writes the changes of `project update`, with a confirmation `code` or an empty one.
 async fn update(
     management: &ManagementClient,
     name: &str,
     templates: &TemplatePolicyArgs,
     placement: &PlacementArgs,
     nodes: &NodeTypeArgs,
+    code: String,
 ) -> Result<()> {
     let changes_placement = placement.policy.is_set() || placement.residency.is_some();
     if !templates.is_set() && !changes_placement && !nodes.is_set() {
@@ -255,6 +262,7 @@ async fn update(
         placement.apply(project);
         templates.apply(&mut project.spec);
         nodes.apply(&mut project.spec);
+        objects::annotate(&mut project.metadata, ANNOTATION_CONFIRM, &code);
     };
     management.api().update_with(name, edit).await
 }

@@ -5,7 +5,7 @@ use crate::app::App;
 use crate::client::management::path as api_path;
 use crate::client::{ManagementClient, Reply, Served};
 use crate::commands::block_on;
-use crate::confirm::ConfirmArgs;
+use crate::confirm::{ConfirmArgs, with_losses};
 use crate::duration::parse_ttl;
 use crate::flags::OutputArgs;
 use crate::objects;
@@ -196,6 +196,8 @@ async fn token(app: &App, cluster: &str, region: Option<&str>, ttl: Option<Durat
 struct Revocation {
     /// The tenant clusters whose keys the agent has received, as `project/name`.
     tenants: Vec<String>,
+    /// The lines that say which tenant clusters would survive less.
+    lowers: Vec<String>,
 }
 
 /// Returns the warning that the keys of `tenants` are replaced.
@@ -218,10 +220,13 @@ async fn revoke(app: &App, cluster: &str, confirm: ConfirmArgs) -> Result<()> {
     let path = format!("{}/agentrevocation", api_path(&CLUSTERS, None, Some(cluster)));
 
     let plan: Reply<Revocation> = management.call(format!("{path}?dryRun=All"), &json!({})).await?;
+    let mut losses = vec!["its connection, until an agent enrols with a new token".to_owned()];
+    losses.extend_from_slice(&plan.status.lowers);
+    let mut warning = with_losses(&format!("revoking the agent of {cluster} loses:"), &losses);
     if !plan.status.tenants.is_empty() {
-        let warning = rotation_warning(cluster, &plan.status.tenants);
-        confirm.show_and_ask(app, &warning, "cluster", cluster)?;
+        warning = format!("{warning}\n{}", rotation_warning(cluster, &plan.status.tenants));
     }
+    confirm.show_and_ask(app, &warning, "cluster", cluster)?;
 
     management.post(path, &json!({})).await?;
     if !plan.status.tenants.is_empty() {

@@ -14,6 +14,7 @@ use hanse_api::fleet::store_group::restore_notice;
 use hanse_api::fleet::{MemberRole, StoreClass, StoreGroup, StoreGroupSpec};
 use hanse_api::kinds::STORE_GROUPS;
 use hanse_api::quantity::format_bytes;
+use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_local::error::{Error, Result};
 use std::collections::BTreeSet;
 
@@ -49,6 +50,8 @@ pub(crate) enum StoreGroupCommand {
         group: GroupArgs,
         #[command(flatten)]
         members: MemberArgs,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
     /// Continue a regional store group whose quorum is lost for good, from its newest replica or backup
     Repair {
@@ -147,11 +150,21 @@ pub(crate) async fn run(app: &App, command: &StoreGroupCommand) -> Result<()> {
             objects::create(api, &StoreGroup::new(&STORE_GROUPS, "", &group.name, spec)).await?;
             finish(app, group, "created").await
         }
-        StoreGroupCommand::Update { group, members } => {
+        StoreGroupCommand::Update {
+            group,
+            members,
+            confirm,
+        } => {
             if members.voters.is_none() && members.learner.is_none() {
                 return Err(Error::usage("nothing to change").with_hint("pass --voters or --learner"));
             }
-            api.update_with(&group.name, |new| members.apply(&mut new.spec)).await?;
+            let request = |code: String| {
+                api.update_with(&group.name, move |new| {
+                    members.apply(&mut new.spec);
+                    objects::annotate(&mut new.metadata, ANNOTATION_CONFIRM, &code);
+                })
+            };
+            confirm.send(app, "store group", &group.name, request).await?;
             finish(app, group, "updated").await
         }
         StoreGroupCommand::Repair { group, options } => Box::pin(repair(app, group, options)).await,

@@ -78,7 +78,7 @@ pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()>
 
     let RestoreRequest { snapshot, id, .. } = send(app, args.confirm, name, &url, &request).await?;
     let summary = if args.no_wait {
-        format!("{name} is being restored from {snapshot}; see `hanse get {name} --project {project} -o yaml`")
+        format!("{name} is being restored from {snapshot}; see `hanse get {name} --project {project}`")
     } else {
         let restored = wait(app, &management, args, name, &id).await?;
         let next = match restored.safety_snapshot.as_str() {

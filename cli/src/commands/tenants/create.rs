@@ -2,7 +2,7 @@
 
 use super::definition::{DefinitionArgs, explain_refusal};
 use super::deletion::DeletionArgs;
-use super::{hosts, template_apps};
+use super::{hosts, survival, template_apps};
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::commands::fleet::placement_policy::PlacementPolicyArgs;
@@ -36,11 +36,17 @@ pub(crate) struct CreateArgs {
     pub(crate) cluster: Option<String>,
     #[command(flatten)]
     pub(crate) placement: PlacementPolicyArgs,
-    /// Keep its objects only in its region, where writes are faster, or in all regions [default: multi-region]
+    /// Keep its objects in all regions, so that it can survive the loss of one, or only in its own, where writes are
+    /// faster [default: multi-region]
     #[arg(long, value_name = "CLASS", value_parser = store_class_parser())]
     store: Option<StoreClass>,
     /// Store group for its objects [default: one of its region]
-    #[arg(long, value_name = "NAME", conflicts_with = "store")]
+    #[arg(
+        long,
+        value_name = "NAME",
+        conflicts_with = "store",
+        help_heading = "Advanced options"
+    )]
     store_group: Option<String>,
     /// Kubernetes version, such as 1.34 (see `hanse tenant versions`) [default: the host's]
     #[arg(long, value_name = "VERSION", value_parser = super::upgrade::parse_version)]
@@ -142,6 +148,8 @@ pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
     for warning in &warnings {
         app.output.note(warning);
     }
+    let survives = survival::describe(&survival::read(instance).await, app.clock.wall());
+    app.output.note(&format!("Survives: {survives}"));
     app.output.line(&format!(
         "{name} is ready; use it with `hanse connect {project}/{name}`"
     ))

@@ -1,5 +1,6 @@
 //! `hanse list` and `hanse get`.
 
+use super::survival;
 use crate::app::App;
 use crate::client::watch::Changes;
 use crate::client::{Api, Served};
@@ -13,10 +14,11 @@ use crate::tenant::{self, Instance};
 use crate::{current_project, partition};
 use clap::Args;
 use futures::future::Either;
-use hanse_api::fleet::HostChange;
 use hanse_api::fleet::region::RegionalTenant;
 use hanse_api::fleet::store_group::restore_notice;
+use hanse_api::fleet::{HostChange, Survival};
 use hanse_api::name::project_namespace;
+use hanse_api::services::restore::RestoreStatus;
 use hanse_api::tenants::store_usage::STORE_PRESSURE;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, NodeKind, VirtualClusterInstance};
@@ -73,13 +75,14 @@ async fn list_all(app: &App, args: &ListArgs) -> Result<()> {
         return super::undelete::list(app, &management, project, format).await;
     }
 
-    let api = || management.api().selecting(args.selector.as_deref());
+    let is_wide = format == Format::Wide;
+    let api = || management.api().selecting(args.selector.as_deref()).live(is_wide);
     let mut tenants = tenant::list_in(api(), project).await?;
     if args.selector.is_none() && !args.watch {
         tenant::add_summaries(&management, project, &mut tenants).await?;
     }
 
-    let table = table(&tenants, app.clock.wall(), format == Format::Wide)
+    let table = table(&tenants, app.clock.wall(), is_wide)
         .or_note("no tenant clusters found; create one with `hanse create NAME`");
     app.output.list(format, &tenants, &table)?;
     partition::warn_about(app, tenants.iter().map(|vci| &*vci.status.store));
@@ -150,7 +153,7 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
         "NAME", "PROJECT", "CLUSTER", "PHASE", "VERSION", "NODES", "OWNER", "AGE",
     ];
     if wide {
-        headers.extend(["RUNTIME", "TEMPLATE", "STORE", "MESSAGE"]);
+        headers.extend(["RUNTIME", "TEMPLATE", "STORE", "SURVIVES", "LAST BACKUP", "MESSAGE"]);
     }
 
     let mut table = Table::new(&headers);
@@ -174,8 +177,15 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
             } else {
                 tenant::waiting_for(vci)
             };
-            let store = vci.status.store.group.clone();
-            row.extend([objects::variant(vci.status.runtime), template(vci), store, message]);
+            let survives = vci.status.survival.as_deref();
+            row.extend([
+                objects::variant(vci.status.runtime),
+                template(vci),
+                vci.status.store.group.clone(),
+                objects::cell(survives.map(|it| it.level.as_str())),
+                objects::cell(survives.map(|it| survival::last_backup(it, now))),
+                message,
+            ]);
         }
         table.row(row);
     }
@@ -227,15 +237,28 @@ pub(crate) async fn get(app: &App, args: &GetArgs) -> Result<()> {
     let management = app.management()?;
 
     let show = async {
-        let vci = Instance::tenant(&management, project, name).require().await?;
-        let text = describe(&vci, app.clock.wall(), app.output.out);
+        let instance = Instance::tenant(&management, project, name);
+        let vci = instance.require().await?;
+        let survives = match format {
+            Format::Table | Format::Wide => Some(survival::read(instance).await),
+            Format::Json | Format::Yaml | Format::Name => None,
+        };
+        let is_wide = format == Format::Wide;
+        let text = describe(&vci, survives.as_ref(), is_wide, app.clock.wall(), app.output.out);
         app.output.show(format, &vci, &text)
     };
     let wanted = |tenant: &RegionalTenant| tenant.name == *name && tenant.project == *project;
     partition::show_or_regional(app, format, show, wanted).await
 }
 
-pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Painter) -> String {
+/// Describes a tenant cluster or a space. Only if `wide`, it includes how the installation runs and stores it.
+pub(crate) fn describe(
+    vci: &VirtualClusterInstance,
+    survives: Option<&Survival>,
+    wide: bool,
+    now: Timestamp,
+    paint: Painter,
+) -> String {
     let mut out = String::new();
     let mut line = |key: &str, value: &str| {
         if !value.is_empty() {
@@ -265,15 +288,18 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     let cut_off = |time| partition::since(time, now) + meaning;
     line("Cut off", &objects::cell(store.cut_off_since.map(cut_off)));
     if store.cut_off_since.is_some() && !store.autonomous {
-        line("Autonomy", "not confirmed; it may not work in its region either");
+        line("Warning", "it is not confirmed that it still works in its region");
     }
+    line(
+        "Survives",
+        &objects::cell(survives.map(|it| survival::describe(it, now))),
+    );
 
     line("Version", &vci.status.kubernetes_version);
     line(
         "Maintenance",
         vci.status.maintenance.as_ref().map_or("", |it| &it.message),
     );
-    line("Runtime", &objects::variant(vci.status.runtime));
     if let (Some(ready), Some(requested)) = (vci.status.ready_replicas, vci.status.replicas) {
         line("Replicas", &format!("{ready} of {requested} up to date and ready"));
     }
@@ -286,17 +312,21 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
     let helm = vci.status.helm.as_deref();
     line("Chart", helm.map_or("", |helm| &helm.chart_version));
     line("Namespace", host_namespace(vci));
-    line("Store", &objects::variant(helm.map(|helm| helm.backing_store)));
-    line("Store group", &store.group);
-    if let Some(usage) = &vci.status.store_usage {
-        line("Store usage", &usage.objects.to_string());
-        line("Event usage", &usage.events.to_string());
+    let usage = vci.status.store_usage.as_deref();
+    if wide {
+        line("Runtime", &objects::variant(vci.status.runtime));
+        line("Store", &objects::variant(helm.map(|helm| helm.backing_store)));
+        line("Store group", &store.group);
+        line("Event usage", &objects::cell(usage.map(|usage| usage.events)));
     }
+    line("Store usage", &objects::cell(usage.map(|usage| usage.objects)));
     if let Some(pressure) = vci.status.conditions.met(STORE_PRESSURE) {
         line("Warning", &pressure.message);
     }
     let migration = super::move_tenant::describe_migration(store);
     line("Store move", migration.as_ref().unwrap_or(&store.error));
+    let restore = vci.status.restore.as_deref().filter(|restore| restore.is_active());
+    line("Restore", &objects::cell(restore.map(|it| describe_restore(it, now))));
 
     line("Template", &template(vci));
     line("Direct URL", &vci.status.direct_url);
@@ -326,6 +356,17 @@ pub(crate) fn describe(vci: &VirtualClusterInstance, now: Timestamp, paint: Pain
         out.push_str(&host_changes(&placement.history, now).render(paint));
     }
     out
+}
+
+/// Describes a restore that has not ended, with the time that it has spent in its phase.
+fn describe_restore(restore: &RestoreStatus, now: Timestamp) -> String {
+    let source = if restore.from_backup {
+        "a backup".to_owned()
+    } else {
+        format!("snapshot {}", restore.snapshot)
+    };
+    let waited = age(now.since(restore.phase_started_at));
+    format!("from {source}: {} (for {waited})", restore.message)
 }
 
 /// Builds the table of failovers and moves. A failover's downtime begins with the last contact with the previous host.
@@ -377,8 +418,8 @@ mod tests {
     fn table_shows_pending_message() {
         let now = Timestamp::from_millis(1_700_000_060_000);
         let text = table(&[decoded(demo())], now, true).render(Painter::new(false));
-        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   NODES   OWNER   AGE   RUNTIME   TEMPLATE      STORE   MESSAGE\n\
-                        demo   default   us        Pending   -         -       -       60s   -         small@1.x.x   -       API server starts\n";
+        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   NODES   OWNER   AGE   RUNTIME   TEMPLATE      STORE   SURVIVES   LAST BACKUP   MESSAGE\n\
+                        demo   default   us        Pending   -         -       -       60s   -         small@1.x.x   -       -          -             API server starts\n";
         assert_eq!(text, expected);
     }
 
@@ -391,6 +432,8 @@ mod tests {
         }]});
         let text = describe(
             &decoded(vci),
+            None,
+            false,
             Timestamp::from_millis(1_700_000_060_000),
             Painter::new(false),
         );
@@ -402,9 +445,28 @@ mod tests {
     }
 
     #[test]
+    fn describe_shows_a_restore_that_waits_and_the_store_group_only_if_wide() {
+        let mut vci = demo();
+        vci["status"]["store"] = json!({"group": "eu-local"});
+        vci["status"]["restore"] =
+            json!({"snapshot": "nightly", "message": "it needs a server", "phaseStartedAt": "2023-11-14T22:13:20Z"});
+        let vci: VirtualClusterInstance = decoded(vci);
+
+        for wide in [false, true] {
+            let now = Timestamp::from_millis(1_700_000_060_000);
+            let text = describe(&vci, None, wide, now, Painter::new(false));
+            assert!(
+                text.contains("from snapshot nightly: it needs a server (for 60s)"),
+                "{text}"
+            );
+            assert_eq!(text.contains("eu-local"), wide, "{text}");
+        }
+    }
+
+    #[test]
     fn describe_shows_conditions() {
         let now = Timestamp::from_millis(1_700_000_060_000);
-        let text = describe(&decoded(demo()), now, Painter::new(false));
+        let text = describe(&decoded(demo()), None, false, now, Painter::new(false));
         assert!(
             text.starts_with("Name:        demo\nProject:     default\nCluster:     us\nPhase:       Pending\n"),
             "{text}"

@@ -32,7 +32,7 @@ pub(crate) struct MoveArgs {
     /// Connected cluster to move it to
     #[arg(long, value_name = "CLUSTER")]
     to: Option<String>,
-    /// Store group to move its objects to; writes pause briefly at the end
+    /// Store group to move its objects to; writes pause briefly at the end, and it asks if it would survive less
     #[arg(long, value_name = "NAME")]
     store_group: Option<String>,
     /// Abort its move to another store group
@@ -217,24 +217,26 @@ async fn move_store(
     }
 
     let instance = Instance::tenant(management, &args.project.project, name);
-    let request = MoveRequest {
-        store_group: args.store_group.clone().unwrap_or_default(),
-        abort: args.abort,
-        ..MoveRequest::default()
-    };
     let query = if args.dry_run { "?dryRun=All" } else { "" };
-    let path = format!("{}/move{query}", instance.path());
-    let MoveRequest { from, .. } = management.call(path, &request).await?;
+    let url = &format!("{}/move{query}", instance.path());
+    let request = |confirm_loss| async move {
+        let request = MoveRequest {
+            store_group: args.store_group.clone().unwrap_or_default(),
+            abort: args.abort,
+            confirm_loss,
+            ..MoveRequest::default()
+        };
+        management.call::<MoveRequest>(url.clone(), &request).await
+    };
+    let confirm = args.confirm.or(args.dry_run);
+    let MoveRequest { from, region, .. } = confirm.send(app, InstanceKind::Tenant, name, request).await?;
 
     let stays = args.store_group.is_none();
     let wanted = args.store_group.as_ref().unwrap_or(&from);
 
-    if !args.abort && (args.dry_run || args.no_wait) {
-        // Project members may not read store groups, so the target's region is known only after the move.
-        app.output.note(&format!(
-            "if {wanted} is regional and outside {}, {HOST_CHANGE}",
-            tenant::region(vci)
-        ));
+    if !region.is_empty() && region != tenant::region(vci) {
+        app.output
+            .note(&format!("{wanted} is in region {region}, so {HOST_CHANGE}"));
     }
 
     if args.dry_run {
@@ -262,15 +264,11 @@ async fn move_store(
         instance.get_command()
     ));
 
-    let region = instance
+    instance
         .wait_for(wait, async |vci| store_progress(&vci.status.store, wanted))
         .await?;
     step.done("");
 
-    if !region.is_empty() && region != tenant::region(vci) {
-        app.output
-            .note(&format!("{wanted} is in region {region}, so {HOST_CHANGE}"));
-    }
     let done = if stays { "stays in" } else { "moved to" };
     app.output.line(&format!("{name} {done} store group {wanted}"))
 }
@@ -294,12 +292,11 @@ pub(super) fn describe_migration(store: &StoreStatus) -> Option<String> {
     Some(format!("to {}, {state}{separator}{}", migration.target, store.error))
 }
 
-/// Returns the progress of a move, or of its abort, after which the objects should be in the group `wanted`. It
-/// ends with the region of that group, if it is regional.
-fn store_progress(store: &StoreStatus, wanted: &str) -> Result<Progress<String>> {
+/// Returns the progress of a move, or of its abort, after which the objects should be in the group `wanted`.
+fn store_progress(store: &StoreStatus, wanted: &str) -> Result<Progress<()>> {
     let reason = match (describe_migration(store), store.error.as_str()) {
         (Some(status), _) => return Ok(Progress::Waiting(status)),
-        _ if store.group == wanted => return Ok(Progress::Done(store.region.clone())),
+        _ if store.group == wanted => return Ok(Progress::Done(())),
         (None, "") => "a move to that group has finished first",
         (None, error) => error,
     };
@@ -326,8 +323,8 @@ mod tests {
             Progress::Waiting("to eu, abort requested".into())
         );
         assert_eq!(
-            check(json!({"group": "us", "region": "west", "error": "aborted"})).unwrap(),
-            Progress::Done("west".to_owned())
+            check(json!({"group": "us", "error": "aborted"})).unwrap(),
+            Progress::Done(())
         );
         let error = check(json!({"group": "eu", "error": "no space"})).unwrap_err();
         assert!(error.to_string().ends_with("eu: no space"), "{error}");

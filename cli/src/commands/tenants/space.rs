@@ -185,7 +185,7 @@ pub(crate) async fn space(app: &App, command: &SpaceCommand) -> Result<()> {
         SpaceCommand::List { project, output } => list(app, management, project.project(), output.output).await,
         SpaceCommand::Get { space, output } => {
             let space = space.instance(management).require().await?;
-            let text = super::list::describe(&space, app.clock.wall(), app.output.out);
+            let text = super::list::describe(&space, None, false, app.clock.wall(), app.output.out);
             app.output.show(output.output, &space, &text)
         }
         SpaceCommand::Templates { project, output } => {

@@ -64,7 +64,7 @@ pub(crate) enum TenantVerb {
     AutoSleep(sleep::AutoSleepArgs),
     /// Show or change who else may use a tenant cluster
     Share(share::ShareArgs),
-    /// Move a tenant cluster to another host, or its objects to another store group
+    /// Move a tenant cluster to another host, or its objects to other servers
     ///
     /// Its objects, certificates and kubeconfigs stay the same. New requests wait during the switch. After a change of
     /// host, watches and exec sessions have to reconnect.

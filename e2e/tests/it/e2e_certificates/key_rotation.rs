@@ -278,7 +278,7 @@ fn new_encryption_key_reaches_members_and_restores_but_not_a_removed_server() ->
     site.rejects("server keyring rotate-encryption-key", "every server must take part")?;
     // Its promotion in the tenant group may be incomplete, and the removal waits for that.
     site.start("s3")?;
-    site.hanse("server remove s3")?;
+    site.hanse("server remove s3 --yes")?;
     site.step("server keyring rotate-encryption-key")?;
     site.create_secret(2, "new")?;
     site.check_secrets(1)?;

@@ -44,7 +44,7 @@ fn one_server_grows_to_five_while_it_serves_and_the_first_is_replaceable() -> Re
     machines.kill("s1")?;
     fs::remove_dir_all(machines.path("s1/data"))?;
     machines.fails("server --config s1/server.toml", "data is gone")?;
-    eventually("the removal", || machines.run("server remove s1"))?;
+    eventually("the removal", || machines.run("server remove s1 --yes"))?;
     fs::remove_dir_all(machines.path("s1"))?;
     machines.run("server token create --region r1 > token")?;
     eventually("the join", || machines.run(&machines.join(1, 2)))?;

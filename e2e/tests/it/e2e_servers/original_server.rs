@@ -20,7 +20,7 @@ async fn original_server_is_removed_through_its_own_gateway() -> Result<()> {
     join_under_load(&installation, &mut load, (&mut us, "us"), &["eu-1", "us-1"]).await?;
     let written = load.stop().await?;
     let original = installation.process("server", "eu")?;
-    installation.hanse("server remove eu-1")?;
+    installation.hanse("server remove eu-1 --yes")?;
     let credentials = "--ca-file $HANSE_CA --access-key-file $HANSE_HOME/pki/admin.key";
     installation.wait_for(&format!("hanse login https://{}:8443 {credentials}", us.host))?;
     // The original server can no longer delete its own entry, so the new one does.

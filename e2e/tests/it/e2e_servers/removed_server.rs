@@ -112,7 +112,7 @@ async fn lagging_member_accepts_a_new_leader_and_forged_certificates_are_rejecte
         Ok(())
     })?;
     installation.hanse("server leader-preference --clear")?;
-    installation.hanse("server remove far-1")?;
+    installation.hanse("server remove far-1 --yes")?;
     eventually("the exit of the removed server", || far.exit_log())?;
     check_forged_servers_are_denied(&installation).await?;
     check_forged_agent_is_rejected(&installation)?;

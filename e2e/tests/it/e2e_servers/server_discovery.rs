@@ -80,7 +80,7 @@ async fn agent_and_load_balancer_follow_membership_changes_across_a_restart() ->
     wait_for_agent_sessions(&installation, &["ap-1", "eu-1", "us-1"])?;
     let token = working_token(&installation, &context)?;
     for (removed, remaining) in [("eu-1", &["ap-1", "us-1"][..]), ("us-1", &["ap-1"])] {
-        installation.hanse(&["server", "remove", removed])?;
+        installation.hanse(&["server", "remove", removed, "--yes"])?;
         wait_for_voters(&installation, remaining)?;
         load.wait_for_acks(ACKS_PER_PHASE).await?;
         eventually("the acceptance of the old token", || {

@@ -68,7 +68,7 @@ async fn started_region_can_reach_the_tenants() -> Result<()> {
 async fn installation_restarts_without_a_removed_server() -> Result<()> {
     let installation = Installation::up()?;
     let context = installation.create_tenant("work", "eu")?;
-    installation.hanse("server remove eu-1 --no-wait")?;
+    installation.hanse("server remove eu-1 --no-wait --yes")?;
     installation.hanse("down")?;
     installation.ensure_up()?;
     installation.kubectl(&context, "get namespace default")?;

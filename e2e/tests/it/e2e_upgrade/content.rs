@@ -49,7 +49,7 @@ pub fn check(site: &Installation) -> Result<()> {
     wait_for_output("true", || {
         Ok(site.json("store-group get us-local")?["status"]["established"].to_string())
     })?;
-    step(site, "move shop/work --store-group us-local")?;
+    step(site, "move shop/work --store-group us-local --yes")?;
     ensure!(site.store_group("shop/work")?.0 == "us-local");
     wait_for(site, "check_tenant work; check_node")?;
     write(site, WORK, "moved").map(drop)

@@ -153,7 +153,9 @@ fn vcluster_sleeps_wakes_and_outlives_its_cluster() -> Result<()> {
     hanse_e2e::wait_for_output("", || {
         fixture.kubectl(CLUSTER, &["get", "namespace", &namespace, "--ignore-not-found"])
     })?;
-    fixture.hanse(&["cluster", "remove", FIRST, "--keep-agent"]).map(drop)
+    fixture
+        .hanse(&["cluster", "remove", FIRST, "--keep-agent", "--yes"])
+        .map(drop)
 }
 
 #[test]

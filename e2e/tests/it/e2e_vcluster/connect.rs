@@ -81,7 +81,7 @@ fn second_connection_is_rejected(fixture: &Installation) -> Result<()> {
 }
 
 fn disconnect(fixture: &Installation, args: &str, namespace: &str) -> Result<()> {
-    let output = fixture.run(&format!("hanse cluster remove {args} --kube-context edge 2>&1"))?;
+    let output = fixture.run(&format!("hanse cluster remove {args} --yes --kube-context edge 2>&1"))?;
     eprintln!("{output}");
     ensure!(
         output.contains(&format!("namespace/{namespace}")),

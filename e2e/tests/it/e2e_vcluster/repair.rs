@@ -79,7 +79,7 @@ fn no_damage_prevents_an_operation_on_a_connected_cluster() -> Result<()> {
         wait_for_output("", || installation.kubectl(CLUSTER, &namespaces))?;
     }
     installation
-        .hanse(&["cluster", "remove", FIRST, "--keep-agent"])
+        .hanse(&["cluster", "remove", FIRST, "--keep-agent", "--yes"])
         .map(drop)
 }
 

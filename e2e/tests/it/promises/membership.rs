@@ -107,7 +107,7 @@ async fn cluster_grows_to_three_and_shrinks_to_one_without_a_failed_request() ->
     let mut load = management_writes(&installation.client(MANAGEMENT).await?, "m");
     wait_for_voters(&installation, &["eu-1"])?;
     wait_for_rejection(&["of the 0 voters", "a quorum needs 1 "], || {
-        installation.hanse("server remove eu-1 --no-wait")
+        installation.hanse("server remove eu-1 --no-wait --yes")
     })?;
     let mut us = JoiningServer::new(&installation, "us-1", 2, "us");
     join_under_load(&installation, &mut load, (&mut us, "us"), &["eu-1", "us-1"]).await?;
@@ -129,8 +129,8 @@ async fn cluster_grows_to_three_and_shrinks_to_one_without_a_failed_request() ->
         "a quorum needs 2 ",
         "only 1 are reachable: 1 too few",
     ];
-    wait_for_rejection(&numbers, || installation.hanse("server remove us-1 --no-wait"))?;
-    installation.hanse("server remove ap-1")?;
+    wait_for_rejection(&numbers, || installation.hanse("server remove us-1 --no-wait --yes"))?;
+    installation.hanse("server remove ap-1 --yes")?;
     wait_for_voters(&installation, &["eu-1", "us-1"])?;
     let mut replacement = JoiningServer::new(&installation, "ap-1", 3, "ap2");
     join_under_load(
@@ -140,7 +140,7 @@ async fn cluster_grows_to_three_and_shrinks_to_one_without_a_failed_request() ->
         &["ap-1", "eu-1", "us-1"],
     )
     .await?;
-    installation.hanse("server remove us-1")?;
+    installation.hanse("server remove us-1 --yes")?;
     wait_for_voters(&installation, &["ap-1", "eu-1"])?;
     check_removed_server_exits(&installation, &mut us)?;
     check_removed_key_rejected(&installation, &us)?;

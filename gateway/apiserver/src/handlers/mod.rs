@@ -99,6 +99,7 @@ impl ResourceRequest<'_> {
         Caller {
             principal: self.principal,
             extended: self.query.flag("extended"),
+            live: self.query.non_empty("extended") == Some("live"),
         }
     }
 

@@ -284,6 +284,7 @@ impl Watcher {
         let caller = Caller {
             principal: &self.filter.principal,
             extended: self.extended,
+            live: false,
         };
         let scope = ListScope {
             namespace: self.namespace.as_deref(),
@@ -446,6 +447,7 @@ impl Watcher {
                 let caller = Caller {
                     principal: &self.filter.principal,
                     extended: self.extended,
+                    live: false,
                 };
                 let mut items = [value];
                 self.filter

@@ -40,13 +40,14 @@ pub(super) async fn require(
     Ok(loss)
 }
 
-/// Admits an update that may be a sleep or a change of host, pools or version. `future` is `new` with its template
-/// applied.
+/// Admits an update that may be a sleep or a change of host, pools, version or placement policy. `future` is `new` with
+/// its template applied. `lowered_survival` says how the update lowers what the tenant cluster survives.
 pub(super) async fn admit_update(
     context: &Context,
     before: &VirtualClusterInstance,
     new: &mut VirtualClusterInstance,
     future: Option<Box<VirtualClusterInstance>>,
+    lowered_survival: Option<String>,
     code: &str,
 ) -> ApiResult<()> {
     if is_stand_in(&before.metadata) {
@@ -86,7 +87,7 @@ pub(super) async fn admit_update(
     } else if after.status.is_asleep() && !before.status.is_asleep() {
         // A sleep releases the machines of all pools.
         Operation::Sleep
-    } else if is_redefined || ends_hold || removed_apis.is_some() {
+    } else if is_redefined || ends_hold || removed_apis.is_some() || lowered_survival.is_some() {
         Operation::Update(after)
     } else {
         return Ok(());
@@ -95,6 +96,7 @@ pub(super) async fn admit_update(
     let place = format!("the annotation {ANNOTATION_CONFIRM}");
     let loss = Loss {
         removed_apis,
+        lowered_survival,
         ..Box::pin(context.inspector.loss(before, operation)).await?
     };
     loss.require_confirmation(before, operation, &place, code)?;

@@ -22,6 +22,7 @@ pub(crate) mod tenants;
 mod tests;
 
 pub use apps::build_job as build_app_job;
+pub use fleet::placement::survival::count_by_survival;
 
 use crate::adapter::{KindHooks, served, storage_alias};
 use hanse_api::kinds::KindName;

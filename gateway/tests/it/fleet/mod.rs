@@ -8,4 +8,5 @@ pub(crate) mod placement;
 pub(crate) mod revocations;
 pub(crate) mod server_watches;
 pub(crate) mod store_groups;
+pub(crate) mod survival;
 pub(crate) mod tcp_tunnel;

@@ -11,17 +11,15 @@ use hanse_api::tenants::loss::{Operation, WORK_IN_PROGRESS};
 use hanse_api::{Condition, Timestamp};
 use hanse_controller::{Plan, StepCtx, StepError};
 use hanse_nodes::Inspector;
-use hanse_state::{Access, keys, pb};
 
 use super::decision::{RETRY, Subject};
 use super::{MOVE_REJECTED, RELOCATED, Step, plan_refusal, plan_reinstatement};
 use crate::cache::ManagementCache;
 use crate::placement::index::{FAILBACK_BLOCKED, starting_since};
+use crate::tenants::store_usage::has_volume_claims;
 
 /// Interval between checks of volume claims and work. They are in the tenant's key space, which no cache watches.
 const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
-/// Prefix of the keys under which kube-apiserver stores volume claims.
-const CLAIMS: &str = "/registry/persistentvolumeclaims/";
 
 /// The preconditions of a move. Each one that applies has the step to take if it fails.
 #[derive(Debug)]
@@ -101,7 +99,7 @@ pub(super) async fn choose<'a>(
     }
 
     if let Some(refusal) = &guard.volumes
-        && has_claims(ctx, step).await?
+        && has_volume_claims(ctx, &step.tenant).await?
     {
         return Ok(refusal.0.as_deref());
     }
@@ -121,7 +119,7 @@ pub(super) async fn confirm(inspector: &Inspector, ctx: &StepCtx, step: &Step) -
         return Ok(());
     };
 
-    if has_claims(ctx, step).await? && !is_confirmed(inspector, guard, step).await? {
+    if has_volume_claims(ctx, &step.tenant).await? && !is_confirmed(inspector, guard, step).await? {
         return Err(StepError::Conflict(format!("the volume claims of {}", step.key)));
     }
     Ok(())
@@ -135,17 +133,4 @@ async fn is_confirmed(inspector: &Inspector, guard: &Guard, step: &Step) -> Resu
 
     let loss = inspector.loss(&step.tenant, Operation::Move).await?;
     Ok(loss.is_covered_by(&guard.confirmed_loss))
-}
-
-async fn has_claims(ctx: &StepCtx, step: &Step) -> Result<bool, StepError> {
-    let request = pb::RangeRequest {
-        key: CLAIMS.into(),
-        range_end: keys::prefix_end(CLAIMS.as_bytes()).into(),
-        limit: 1,
-        keys_only: true,
-        ..Default::default()
-    };
-    let access = Access::tenant(&step.tenant.metadata.uid);
-    let response = ctx.tenants.range(&access, request).await;
-    Ok(!response.map_err(StepError::TenantStore)?.kvs.is_empty())
 }

@@ -7,6 +7,7 @@ use super::helm::Helm;
 use super::kubernetes::{Kubernetes, Release, TargetArgs};
 use crate::app::App;
 use crate::client::AnyObject;
+use crate::confirm::{ConfirmArgs, with_losses};
 use crate::flags::TimeoutArgs;
 use crate::objects;
 use crate::output::progress::Step;
@@ -37,6 +38,21 @@ pub(crate) struct DisconnectArgs {
     force: bool,
     #[command(flatten)]
     timeout: TimeoutArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+}
+
+/// Asks if the removal of the connected cluster lowers what tenant clusters survive.
+async fn ask(app: &App, args: &DisconnectArgs) -> Result<()> {
+    let name = &args.target.name;
+    let api = app.management()?.api::<Cluster>().dry_run(true);
+    let losses = api.delete(name).await?.unwrap_or_default();
+    if losses.is_empty() {
+        return Ok(());
+    }
+
+    let warning = with_losses(&format!("removing cluster {name} loses:"), &losses);
+    args.confirm.show_and_ask(app, &warning, "cluster", name)
 }
 
 /// Runs `hanse cluster remove`.
@@ -47,6 +63,7 @@ pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
 
     if args.keep_agent {
         management.api::<Cluster>().require_exists(name).await?;
+        ask(app, args).await?;
         management.api::<Cluster>().delete(name).await?;
         app.output.note(ROTATION_NOTE);
         return app.output.line(&format!(
@@ -66,6 +83,7 @@ pub(super) async fn disconnect(app: &App, args: &DisconnectArgs) -> Result<()> {
         None => None,
     };
 
+    ask(app, args).await?;
     let step = Step::start(app.output, &app.clock, "remove the cluster from Hanse");
     management.api::<Cluster>().delete(name).await?;
     step.done("its agent is revoked");

@@ -9,7 +9,7 @@ use crate::app::App;
 use crate::client::management::path as api_path;
 use crate::client::{ManagementClient, Reply, Served};
 use crate::commands::block_on;
-use crate::confirm::ConfirmArgs;
+use crate::confirm::{ConfirmArgs, with_losses};
 use crate::duration::parse_ttl;
 use crate::flags::{OutputArgs, TimeoutArgs};
 use crate::objects;
@@ -143,6 +143,8 @@ pub(crate) struct RemoveArgs {
     pub(crate) no_wait: bool,
     #[command(flatten)]
     pub(crate) timeout: TimeoutArgs,
+    #[command(flatten)]
+    pub(crate) confirm: ConfirmArgs,
 }
 
 /// Runs a `server` subcommand, or the server process itself.
@@ -360,6 +362,12 @@ async fn set_leader_preference(app: &App, args: &LeaderPreferenceArgs) -> Result
 async fn remove(app: &App, args: &RemoveArgs) -> Result<()> {
     let management = app.management()?;
     let name = find(&management, &args.name_or_id).await?;
+
+    let lowered = management.api::<Server>().dry_run(true).delete(&name).await?;
+    let mut losses = vec!["its place in the installation, to which it can return only with empty data".to_owned()];
+    losses.extend(lowered.unwrap_or_default());
+    let warning = with_losses(&format!("removing server {name} loses:"), &losses);
+    args.confirm.show_and_ask(app, &warning, "server", &name)?;
 
     let mut step = Step::start(app.output, &app.clock, &format!("remove {name}"));
     // "Not found" is a success: an earlier attempt has removed the server.

@@ -127,6 +127,7 @@ impl TypedKind for Projects {
     }
 
     async fn mutate(authz: AuthzContext<'_>, old: Option<&Project>, new: &mut Project) -> ApiResult<()> {
+        crate::kinds::fleet::placement::policy::confirm_project(authz, old, new).await?;
         quotas::set_default(&authz.backend.objects, old, new).await?;
         argocd::admit_project(authz, old, new).await
     }

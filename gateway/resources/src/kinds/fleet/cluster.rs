@@ -2,6 +2,7 @@
 
 pub(crate) mod agent_revocation;
 
+use super::placement::survival::{Proposal, removal_warnings};
 use crate::admission::{AuthzContext, Change, TypedKind};
 use crate::columns::{Column, cell, column, wide_column};
 use crate::kinds::access::grants::admit_grants;
@@ -50,7 +51,8 @@ impl TypedKind for Clusters {
                 verbs: &["create"],
                 description: "Revokes the cluster's agent. Every server closes its sessions and rejects it until an \
                     agent enrols with a new token. The keys of the tenant clusters that it had are replaced. \
-                    `status.tenants` names them, also in a dry run.",
+                    `status.tenants` names them, also in a dry run. In an administrator's dry run, `status.lowers` \
+                    says which tenant clusters would survive less.",
             },
             Subresource {
                 name: "enrolmenttoken",
@@ -97,7 +99,7 @@ impl TypedKind for Clusters {
 
     async fn admit_delete(
         backend: &Backend,
-        _authz: Option<AuthzContext<'_>>,
+        authz: Option<AuthzContext<'_>>,
         object: &Cluster,
     ) -> ApiResult<DeletePlan> {
         let name = object.name();
@@ -116,9 +118,15 @@ impl TypedKind for Clusters {
 
         // Revoke the agent, because a new cluster may reuse the name.
         let revocation = agent_revocation::revocation_op(backend, name, agent_revocation::Cause::Deletion).await?;
-        Ok(DeletePlan {
+        let mut plan = DeletePlan {
             guards: vec![revocation],
             ..DeletePlan::default()
-        })
+        };
+
+        // The owner of a connected cluster may delete it, but may not see the tenant clusters of every project.
+        if let Some(authz) = authz.filter(AuthzContext::is_admin) {
+            plan.warnings = removal_warnings(authz.context, Proposal::RemoveHost(name)).await;
+        }
+        Ok(plan)
     }
 }

@@ -3,14 +3,16 @@
 
 pub(crate) mod subresources;
 
-use crate::admission::TypedKind;
+use super::placement::survival::{Proposal, removal_warnings};
+use crate::admission::{AuthzContext, TypedKind};
 use crate::columns::{Column, cell, column, wide_column};
 use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::fleet::Server;
 use hanse_api::kinds::SERVERS;
 use hanse_api::status::ApiResult;
-use hanse_apiserver::hooks::{Caller, Statuses};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::hooks::{Caller, DeletePlan, Statuses};
 use hanse_apiserver::kind::{KindInfo, Subresource};
 use hanse_apiserver::object;
 use serde_json::{Value, json};
@@ -76,6 +78,18 @@ impl TypedKind for Servers {
             cell(&server.spec.gateway)
         }),
     ];
+
+    async fn admit_delete(
+        _backend: &Backend,
+        authz: Option<AuthzContext<'_>>,
+        object: &Server,
+    ) -> ApiResult<DeletePlan> {
+        let mut plan = DeletePlan::default();
+        if let Some(authz) = authz {
+            plan.warnings = removal_warnings(authz.context, Proposal::RemoveServer(object.name())).await;
+        }
+        Ok(plan)
+    }
 
     async fn custom_delete(context: &Context, object: &Server) -> ApiResult<bool> {
         let name = object.name();

@@ -1,5 +1,6 @@
 //! Store groups. Most of their status is queried on each read.
 
+use super::placement::survival::{self, Proposal};
 use crate::admission::{AuthzContext, Change, TypedKind};
 use crate::columns::{Column, cell, column};
 use crate::context::Context;
@@ -58,7 +59,16 @@ impl TypedKind for StoreGroups {
                 .map(|s| s.metadata.name)
                 .collect();
         }
-        Ok(())
+
+        let code = survival::take_code(&mut new.metadata);
+        let Some(old) = old.filter(|old| old.spec.voters != new.spec.voters) else {
+            return Ok(());
+        };
+        if server_problem(old, new, &authz.context.cluster_status.servers().await).is_some() {
+            // The admission rejects it, so a question would be pointless.
+            return Ok(());
+        }
+        survival::admit_update(authz.context, "store group", &*new, Proposal::Voters(new), &code).await
     }
 
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, StoreGroup>) -> ApiResult<()> {

@@ -145,7 +145,8 @@ impl TypedKind for SpaceInstances {
     }
 
     async fn decorate(context: &Context, caller: Caller<'_>, objects: &mut [Value]) {
-        VirtualClusterInstances::decorate(context, caller, objects).await;
+        // A space has no `status.survival`.
+        VirtualClusterInstances::decorate(context, Caller { live: false, ..caller }, objects).await;
     }
 }
 

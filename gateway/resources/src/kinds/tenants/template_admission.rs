@@ -10,6 +10,7 @@ use crate::admission::{AuthzContext, default_to, find, is_stand_in};
 use crate::context::Context;
 use crate::kinds::apps::catalog::admit_charts;
 use crate::kinds::confirmation;
+use crate::kinds::fleet::placement::survival;
 use hanse_api::access::{Action, ObjectAccess, Principal, Project, Target};
 use hanse_api::fleet::Cluster;
 use hanse_api::kinds::{ANNOTATION_NON_DELETABLE, KindName};
@@ -18,7 +19,6 @@ use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::config::{TenantConfig, deploy};
 use hanse_api::tenants::deletion::{auto, protection};
 use hanse_api::tenants::instance_metadata::{self, DefinitionChange};
-use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::virtual_cluster_instance::{definition, replace_rendered, template_name};
 use hanse_api::tenants::{Definition, InstanceKind, VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_apiserver::{errors, object};
@@ -46,7 +46,7 @@ pub(crate) async fn admit(
     validate: fn(Option<&VirtualClusterInstance>, &VirtualClusterInstance) -> Vec<Cause>,
 ) -> ApiResult<()> {
     let kind = InstanceKind::of(new);
-    let code = new.metadata.annotations.remove(ANNOTATION_CONFIRM).unwrap_or_default();
+    let code = survival::take_code(&mut new.metadata);
 
     let check_valid = |instance: &VirtualClusterInstance| {
         let mut causes = object::validate_metadata(&json!({ "metadata": instance.metadata }));
@@ -83,10 +83,12 @@ pub(crate) async fn admit(
         (None, _) => {}
     }
 
-    match old {
-        Some(old) => confirmation::admit_update(authz.context, old, new, future, &code).await,
-        None => Ok(()),
-    }
+    let Some(old) = old else {
+        return Ok(());
+    };
+    let after = future.as_deref().unwrap_or(&*new);
+    let lowered = Box::pin(survival::lowered_by_update(authz.context, old, after)).await?;
+    confirmation::admit_update(authz.context, old, new, future, lowered, &code).await
 }
 
 /// Admits the settings that the controller will write together with the definition of `future`. It replaces even those

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::kinds::access::grants::{TAKE_OVER_GRANTS, admit_grants, prepare_owner, suspension_warning};
 use crate::kinds::access::project::require_active_project;
 use crate::kinds::deletion_protection::check_tenant_protection;
-use crate::kinds::fleet::placement::stores;
+use crate::kinds::fleet::placement::{stores, survival};
 use async_trait::async_trait;
 use hanse_api::access::holders::CredentialsChange;
 use hanse_api::access::{Action, Owner, Principal, Target, decide};
@@ -41,7 +41,7 @@ impl TypedKind for VirtualClusterInstances {
     const INFO: KindInfo = KindInfo {
         description: "A tenant cluster in a project. `spec.clusterRef` is its first host and is immutable, and \
             `status.placement` has the current one. With `?extended=true`, responses include what the caller may do \
-            with it.",
+            with it. With `?extended=live`, a get or a list also says what it survives.",
         example: || {
             json!({
                 "metadata": { "name": "dev", "namespace": "p-default" },
@@ -232,6 +232,9 @@ impl TypedKind for VirtualClusterInstances {
     async fn decorate(context: &Context, caller: Caller<'_>, objects: &mut [Value]) {
         if !caller.extended {
             return;
+        }
+        if caller.live {
+            survival::add_status(context, objects).await;
         }
 
         let mut roles = RoleCache::new(&context.authorizer, caller.principal);

@@ -208,6 +208,7 @@ async fn tenant_cluster_roles(
     let caller = Caller {
         principal,
         extended: false,
+        live: false,
     };
     let options = ListOptions::read(&Query::default(), false, &[])?;
     let visible = collect(&api_server(context), kind, scope, &options, caller).await?;

@@ -61,6 +61,7 @@ async fn access_keys(context: &Context, request: &SpecialRequest<'_>, is_user: b
         let caller = Caller {
             principal: request.principal,
             extended: false,
+            live: false,
         };
         kind.decorate(context, caller, &mut keys).await;
         keys.iter_mut().for_each(|key| kind.info().redact(key));

@@ -5,6 +5,7 @@
 //! a new key. The `key_rotation` controller replaces the keys of the tenant clusters that the revoked one had.
 
 use crate::context::Context;
+use crate::kinds::fleet::placement::survival::{Proposal, removal_warnings};
 use crate::request::SpecialRequest;
 use hanse_api::fleet::{AgentKey, Cluster, TenantStore, agent_key};
 use hanse_api::kinds::{DELETED_VIRTUAL_CLUSTERS, RETAINED_STORES};
@@ -13,6 +14,7 @@ use hanse_api::status::ApiResult;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::{DeletedVirtualCluster, VirtualClusterInstance};
 use hanse_apiserver::backend::Backend;
+use hanse_auth::authz::is_admin;
 use hanse_state::objects::{Op, retry_on_conflict};
 use serde_json::{Value, json};
 
@@ -54,10 +56,12 @@ pub(crate) async fn revoke(context: &Context, request: &SpecialRequest<'_>) -> A
     })
     .await?;
 
+    let mut status = json!({ "revoked": true, "tenants": tenants });
     if !backend.objects.is_dry_run() {
         tracing::info!(cluster, tenants = tenants.len(), "revoked cluster agent");
+    } else if is_admin(request.principal) {
+        status["lowers"] = json!(removal_warnings(context, Proposal::RemoveHost(cluster)).await);
     }
-    let status = json!({ "revoked": true, "tenants": tenants });
     Ok(request.response("AgentRevocation", json!({ "status": status })))
 }
 

@@ -4,6 +4,7 @@ use crate::admission::find;
 use hanse_api::access::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
 use hanse_api::access::{Project, ProjectSpec};
 use hanse_api::fleet::placement::{self, Candidate, HostFacts, PlacementError, Rules, required_version};
+use hanse_api::fleet::survival::{Failover, Host};
 use hanse_api::fleet::{AgentKey, Cluster, IntentObject, PlacementPolicy, Region};
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::config::TenantConfig;
@@ -39,6 +40,7 @@ struct Load {
 }
 
 /// Everything that decides whether a connected cluster can take a tenant cluster.
+#[derive(Clone)]
 pub(super) struct Inventory {
     pub(super) clusters: Vec<Stored<Cluster>>,
     policies: Vec<Stored<PlacementPolicy>>,
@@ -50,11 +52,20 @@ pub(super) struct Inventory {
 impl Inventory {
     /// Reads the inventory, without any load.
     pub(super) async fn read(objects: &Objects) -> ApiResult<Self> {
-        let revoked = objects.api::<AgentKey>().select(|key| key.spec.is_revoked()).await?;
-        let policies = objects.api().select(|_| true).await?;
+        objects.revision().await?;
+        Self::read_local(objects).await
+    }
+
+    /// Like [`Self::read`], but from the local replica, which needs no quorum and may be stale.
+    pub(super) async fn read_local(objects: &Objects) -> ApiResult<Self> {
+        let keys = objects.api::<AgentKey>().local();
+        let revoked = keys.select(|key| key.spec.is_revoked()).await?;
+        let regions = objects.api::<Region>().local();
+        let drained = regions.select(|region| region.spec.drain).await?;
+        let policies = objects.api().local().select(|_| true).await?;
         Ok(Self {
-            clusters: objects.api().select(|_| true).await?,
-            drained_regions: drained_regions(objects).await?,
+            clusters: objects.api().local().select(|_| true).await?,
+            drained_regions: drained.into_iter().map(|region| region.key.name).collect(),
             policies,
             revoked_clusters: revoked.into_iter().map(|key| key.key.name).collect(),
             loads: BTreeMap::new(),
@@ -82,13 +93,55 @@ impl Inventory {
         }
     }
 
+    /// Returns the inventory as it is once `changed` has replaced the policy with its name.
+    pub(super) fn with_policy(&self, changed: &PlacementPolicy) -> Self {
+        let mut inventory = self.clone();
+        if let Some(policy) = inventory.policies.iter_mut().find(|it| it.name() == changed.name()) {
+            policy.object.spec.clone_from(&changed.spec);
+        }
+        inventory
+    }
+
+    /// Returns the connected clusters whose agent the failover controller expects to hear. `loads` has their slots.
+    pub(super) fn hosts(&self, loads: &BTreeMap<String, usize>) -> Vec<Host> {
+        let has_agent = |cluster: &&Stored<Cluster>| {
+            !cluster.status.phase.is_empty() && !self.revoked_clusters.contains(cluster.name())
+        };
+        let host = |cluster: &Stored<Cluster>| Host {
+            name: cluster.name().to_owned(),
+            region: cluster.spec.region.clone(),
+            is_up: cluster.status.online,
+            load: loads.get(cluster.name()).copied().unwrap_or_default(),
+            capacity: capacity(cluster),
+        };
+        self.clusters.iter().filter(has_agent).map(host).collect()
+    }
+
+    /// Returns where `tenant` may fail over to.
+    pub(super) fn failover(&self, project: Option<&Project>, tenant: &VirtualClusterInstance) -> Failover {
+        let Some(project) = project else {
+            return Failover::Invalid;
+        };
+        match self.rules_of(project, tenant) {
+            Ok(rules) => Failover::new(&rules, self.candidates_under(&rules, project, tenant)),
+            Err(_) => Failover::Invalid,
+        }
+    }
+
+    fn rules_of(&self, project: &Project, tenant: &VirtualClusterInstance) -> Result<Rules, PlacementError> {
+        Ok(rules(&self.policies, &project.spec, &tenant.spec.settings)?.confined(project, tenant))
+    }
+
     /// Describes every connected cluster as a host for `tenant`. Fails with the reason if its policies are unusable.
     pub(super) fn candidates(
         &self,
         project: &Project,
         tenant: &VirtualClusterInstance,
     ) -> Result<Vec<Candidate>, PlacementError> {
-        let rules = rules(&self.policies, &project.spec, &tenant.spec.settings)?.confined(project, tenant);
+        Ok(self.candidates_under(&self.rules_of(project, tenant)?, project, tenant))
+    }
+
+    fn candidates_under(&self, rules: &Rules, project: &Project, tenant: &VirtualClusterInstance) -> Vec<Candidate> {
         let config = TenantConfig::of(tenant);
         let version = required_version(tenant, config.requested_version(tenant));
         let is_simulated = tenant.status.nodes.is_some_and(NodeKind::has_simulated);
@@ -102,7 +155,7 @@ impl Inventory {
                 revoked: self.revoked_clusters.contains(&cluster.metadata.name),
                 version,
                 running: Version::parse(&tenant.status.kubernetes_version),
-                runtime_problem: placement::runtime_problem(cluster, tenant, &config, project, &rules, is_simulated),
+                runtime_problem: placement::runtime_problem(cluster, tenant, &config, project, rules, is_simulated),
                 lacks_nodes: placement::lacks_nodes(cluster, tenant, &config),
                 runtime,
                 replicas: config.size.replicas,
@@ -110,9 +163,9 @@ impl Inventory {
                 tenants: if slots == 0 { load.all } else { load.slots },
                 capacity: capacity(cluster),
             };
-            Candidate::new(cluster, project, &rules, facts)
+            Candidate::new(cluster, project, rules, facts)
         };
-        Ok(self.clusters.iter().map(candidate).collect())
+        self.clusters.iter().map(candidate).collect()
     }
 }
 

@@ -5,6 +5,7 @@
 //! - `moves`: the `move` subresource of a tenant cluster.
 //! - `stores`: the store group that a tenant cluster requests or moves to.
 //! - `drain`: the admission of a region's drain, and its `drainplan` subresource.
+//! - `survival`: what tenant clusters survive, and the confirmation of changes that lower it.
 //! - `inventory`: the connected clusters and their load.
 
 pub(crate) mod drain;
@@ -12,6 +13,7 @@ mod inventory;
 pub(crate) mod moves;
 pub(crate) mod policy;
 pub(crate) mod stores;
+pub(crate) mod survival;
 
 use serde_json::Value;
 

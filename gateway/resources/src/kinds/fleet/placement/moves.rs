@@ -1,13 +1,14 @@
 //! The `move` subresource of a tenant cluster. It records the request in the status, and a controller makes the move.
 
 use super::inventory::Inventory;
-use super::stores;
+use super::{stores, survival};
+use crate::admission::find;
 use crate::context::Context;
 use crate::kinds::confirmation;
 use crate::request::SpecialRequest;
 use hanse_api::access::{Principal, Project};
 use hanse_api::fleet::placement::check_target;
-use hanse_api::fleet::{HostChange, MigrationStatus, MoveRequest, TenantStore};
+use hanse_api::fleet::{HostChange, MigrationStatus, MoveRequest, StoreGroup, TenantStore};
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
@@ -36,7 +37,8 @@ pub(crate) const MOVE: Subresource = Subresource {
          tenant cluster. `status.placement` shows the progress. If the move loses volumes or running work, \
          `confirmLoss` must have the code from the refusal. For a tenant cluster that cannot be placed, it replaces \
          the requested cluster and region, and `from` is empty. With `storeGroup` or `abort` instead of `cluster`, \
-         it begins or aborts a move of the data, whose progress is in `status.store`.",
+         it begins or aborts a move of the data, whose progress is in `status.store`. One that lowers what the tenant \
+         cluster survives also needs `confirmLoss`.",
 };
 /// Number of moves within [`MOVE_WINDOW`] after which only administrators may ask for another. Each move starts a
 /// control plane, which is expensive for the host.
@@ -58,6 +60,10 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Ap
         }
     };
     sent.confirm_loss.clear();
+
+    let target = find(context.api::<StoreGroup>().local(), &sent.store_group).await?;
+    let regional = target.filter(|group| group.spec.is_regional());
+    sent.region = regional.map(|group| group.object.spec.region).unwrap_or_default();
     Ok(request.flat_response(MOVE.kind, sent))
 }
 
@@ -142,6 +148,7 @@ async fn request_store_move(
         if let Some(problem) = stores::target_problem(context, &tenant, target).await? {
             return Err(invalid_field(KIND, &info.name, "storeGroup", &problem).into());
         }
+        Box::pin(survival::admit_store_move(context, &tenant, target, &sent.confirm_loss)).await?;
 
         let status = &mut tenant.status.store;
         status.requests.push(now);

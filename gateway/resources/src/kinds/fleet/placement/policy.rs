@@ -1,6 +1,7 @@
 //! Placement policies, and the field that selects one.
 
 use super::inventory::rules;
+use super::survival::{self, Proposal};
 use crate::admission::{AnyObject, AuthzContext, Change, TypedKind, find};
 use crate::columns::{Column, column};
 use async_trait::async_trait;
@@ -58,6 +59,18 @@ impl TypedKind for PlacementPolicies {
 
     fn validate(_old: Option<&PlacementPolicy>, new: &PlacementPolicy) -> Vec<Cause> {
         placement_policy::validate(new)
+    }
+
+    async fn mutate(
+        authz: AuthzContext<'_>,
+        old: Option<&PlacementPolicy>,
+        new: &mut PlacementPolicy,
+    ) -> ApiResult<()> {
+        let code = survival::take_code(&mut new.metadata);
+        if old.is_none_or(|old| old.spec == new.spec) {
+            return Ok(());
+        }
+        survival::admit_update(authz.context, "placement policy", &*new, Proposal::Policy(new), &code).await
     }
 
     /// Only what a request changes is checked, so that the removal of a region does not block unrelated changes.
@@ -129,6 +142,23 @@ fn failover_cell(policy: &PlacementPolicy) -> String {
         Some(false) => "never".to_owned(),
         _ => format!("{}s", failover.after_seconds.unwrap_or(DEFAULT_FAILOVER_AFTER_SECONDS)),
     }
+}
+
+/// Asks before another policy of a project lowers what its tenant clusters survive.
+pub(in crate::kinds) async fn confirm_project(
+    authz: AuthzContext<'_>,
+    old: Option<&Project>,
+    new: &mut Project,
+) -> ApiResult<()> {
+    let code = survival::take_code(&mut new.metadata);
+    if old.is_none_or(|old| old.spec.placement_policy == new.spec.placement_policy) {
+        return Ok(());
+    }
+
+    // The question names tenant clusters, and comes before the admission of the field.
+    let field = Some("placementPolicy");
+    authz.require("update", &PROJECTS, field, "", Some(new.name())).await?;
+    survival::admit_update(authz.context, "project", &*new, Proposal::Project(new), &code).await
 }
 
 /// Rejects a new policy or residency of a project that leaves it without a connected cluster.

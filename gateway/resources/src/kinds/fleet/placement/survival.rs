@@ -1,0 +1,368 @@
+//! Computes what tenant clusters survive, and asks before a change lowers that. [`hanse_api::fleet::survival`] has the
+//! rules. Nothing is stored, so a server that fails causes no write.
+
+use super::inventory::Inventory;
+use crate::admission::find;
+use crate::context::Context;
+use hanse_api::Timestamp;
+use hanse_api::access::Project;
+use hanse_api::fleet::backup_status::BackupState;
+use hanse_api::fleet::survival::{Failover, Fleet, Scenario, assess};
+use hanse_api::fleet::{PlacementPolicy, Region, Server, StoreGroup, Survival, SurvivalLevel};
+use hanse_api::kinds::BACKUP_STATES;
+use hanse_api::meta::{Object, ObjectMeta};
+use hanse_api::name::{project_namespace, project_of_namespace};
+use hanse_api::services::Snapshot;
+use hanse_api::services::snapshot::SnapshotPhase;
+use hanse_api::status::ApiResult;
+use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, Confirmation, FIELD_CONFIRM, protection_line};
+use hanse_api::tenants::virtual_cluster_instance::{definition, template_name};
+use hanse_api::tenants::{VirtualClusterInstance, instance_metadata};
+use hanse_apiserver::object;
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of tenant clusters for which a message says how they are affected.
+const MAX_DESCRIBED: usize = 5;
+
+/// Projects by their namespace.
+type Projects = BTreeMap<String, Project>;
+
+/// The servers, hosts and policies as this server knows them. Members can cause a read at will, so its cost does not
+/// grow with the number of tenant clusters.
+struct Survey {
+    inventory: Inventory,
+    servers: Vec<Server>,
+    groups: Vec<StoreGroup>,
+    fleet: Fleet,
+}
+
+impl Survey {
+    async fn read(context: &Context) -> ApiResult<Box<Self>> {
+        let inventory = Box::pin(Inventory::read_local(&context.backend.objects)).await?;
+        let servers = context.cluster_status.sampled_servers().await;
+        let groups = context.api::<StoreGroup>().local().select(|_| true).await?;
+        let groups = Vec::from_iter(groups.into_iter().map(|group| group.object));
+        let regions = context.api::<Region>().local().select(|_| true).await?;
+        let regions = Vec::from_iter(regions.into_iter().map(|region| region.object));
+
+        let loads = context.host_loads.get().map(|read| read()).unwrap_or_default();
+        let fleet = Fleet::new(&servers, &groups, &regions, inventory.hosts(&loads));
+        Ok(Box::new(Self {
+            inventory,
+            servers,
+            groups,
+            fleet,
+        }))
+    }
+
+    /// Describes how a change of one tenant cluster from `before` to `after` lowers what it survives.
+    fn lowering(
+        &self,
+        project: Option<&Project>,
+        before: &VirtualClusterInstance,
+        after: &VirtualClusterInstance,
+    ) -> Option<String> {
+        let scenario = Scenario::new(self.fleet.clone());
+        let outlook = |tenant| scenario.outlook(tenant, &self.inventory.failover(project, tenant));
+        outlook(before).lowering(&outlook(after))
+    }
+}
+
+async fn project_of(context: &Context, namespace: &str) -> ApiResult<Option<Box<Project>>> {
+    let name = project_of_namespace(namespace).unwrap_or_default();
+    let found = find(context.api::<Project>().local(), name).await?;
+    Ok(found.map(|project| Box::new(project.object)))
+}
+
+async fn all_projects(context: &Context) -> ApiResult<Projects> {
+    let projects = context.api::<Project>().local().select(|_| true).await?;
+    let by_namespace = projects.into_iter().map(|it| (project_namespace(it.name()), it.object));
+    Ok(by_namespace.collect())
+}
+
+/// Calls `visit` with each tenant cluster that is not being deleted. An empty `namespace` stands for all.
+async fn for_each_tenant(
+    context: &Context,
+    namespace: &str,
+    visit: &mut (dyn FnMut(&VirtualClusterInstance) + Send),
+) -> ApiResult<()> {
+    let keep_none = |tenant: &VirtualClusterInstance| {
+        if tenant.metadata.deletion_timestamp.is_none() {
+            visit(tenant);
+        }
+        false
+    };
+    let tenants = context.api::<VirtualClusterInstance>().within(namespace).local();
+    tenants.select(keep_none).await?;
+    Ok(())
+}
+
+/// Adds `status.survival` to each of `tenants`.
+pub(crate) async fn add_status(context: &Context, tenants: &mut [Value]) {
+    let mut known = Box::pin(statuses(context, tenants)).await.unwrap_or_else(|error| {
+        tracing::warn!(error = error.message, "cannot tell what tenant clusters survive");
+        BTreeMap::new()
+    });
+
+    for tenant in tenants {
+        let survival = known.remove(object::meta_str(tenant, "uid"));
+        let survival = survival.unwrap_or_else(|| Survival {
+            reason: "the server cannot read what it depends on".to_owned(),
+            ..Survival::default()
+        });
+        object::member_mut(tenant, "status").insert("survival".into(), json!(survival));
+    }
+}
+
+/// Returns what those of `tenants` that can be decoded survive, by their UID.
+async fn statuses(context: &Context, tenants: &[Value]) -> ApiResult<BTreeMap<String, Survival>> {
+    let survey = Survey::read(context).await?;
+    let mut backups = scheduled_backups(context).await?;
+
+    let mut namespaces = BTreeSet::new();
+    for tenant in tenants {
+        namespaces.insert(object::meta_str(tenant, "namespace"));
+    }
+    let mut projects = Projects::new();
+    for namespace in namespaces {
+        add_snapshots(context, namespace, &survey.servers, &mut backups).await?;
+        if let Some(project) = project_of(context, namespace).await? {
+            projects.insert(namespace.to_owned(), *project);
+        }
+    }
+
+    let mut statuses = BTreeMap::new();
+    for tenant in tenants {
+        let Ok(tenant) = hanse_api::json::decode::<VirtualClusterInstance>(tenant) else {
+            continue;
+        };
+        let failover = survey.inventory.failover(projects.get(tenant.namespace()), &tenant);
+        let survival = Survival {
+            last_backup: backups.get(&tenant.metadata.uid).copied(),
+            ..assess(&survey.fleet, &tenant, &failover)
+        };
+        statuses.insert(tenant.metadata.uid, survival);
+    }
+    Ok(statuses)
+}
+
+/// The time of the newest copy of each tenant cluster, by its UID.
+type BackupTimes = BTreeMap<String, Timestamp>;
+
+fn record(times: &mut BackupTimes, uid: String, time: Timestamp) {
+    let newest = times.entry(uid).or_insert(time);
+    *newest = time.max(*newest);
+}
+
+/// Returns the tenant clusters that are in the newest complete backup of any series.
+async fn scheduled_backups(context: &Context) -> ApiResult<BackupTimes> {
+    let states = context.backend.objects.api_of::<BackupState>(&BACKUP_STATES).local();
+    let mut times = BackupTimes::new();
+    for state in states.select(|_| true).await? {
+        let BackupState { spec, status, .. } = state.object;
+        let Some(latest) = status.latest else { continue };
+        for uid in spec.ids {
+            record(&mut times, uid, latest.time);
+        }
+    }
+    Ok(times)
+}
+
+/// Adds the snapshots in `namespace` that can be restored. One whose file is in a region needs a server there.
+async fn add_snapshots(
+    context: &Context,
+    namespace: &str,
+    servers: &[Server],
+    times: &mut BackupTimes,
+) -> ApiResult<()> {
+    let has_server = |region: &str| servers.iter().any(|it| it.status.online && it.spec.region == region);
+    let keep_none = |snapshot: &Snapshot| {
+        let status = &snapshot.status;
+        let is_usable = status.phase == SnapshotPhase::Completed
+            && snapshot.metadata.deletion_timestamp.is_none()
+            && (status.region.is_empty() || has_server(&status.region));
+        if is_usable && let Some(time) = status.taken_at {
+            record(times, snapshot.spec.tenant_uid.clone(), time);
+        }
+        false
+    };
+    let snapshots = context.api::<Snapshot>().within(namespace).local();
+    snapshots.select(keep_none).await?;
+    Ok(())
+}
+
+/// Returns the number of tenant clusters at each level. It reads all of them.
+///
+/// # Errors
+///
+/// Returns an error if the local replica cannot be read.
+pub async fn count_by_survival(context: &Context) -> ApiResult<BTreeMap<SurvivalLevel, i64>> {
+    let survey = Survey::read(context).await?;
+    let projects = all_projects(context).await?;
+
+    let mut counts = BTreeMap::from(SurvivalLevel::ALL.map(|level| (level, 0)));
+    let mut count = |tenant: &VirtualClusterInstance| {
+        let failover = survey.inventory.failover(projects.get(tenant.namespace()), tenant);
+        let survival = assess(&survey.fleet, tenant, &failover);
+        *counts.entry(survival.level).or_default() += 1;
+    };
+    for_each_tenant(context, "", &mut count).await?;
+    Ok(counts)
+}
+
+/// Fails unless a move of `tenant` to the store group `target` keeps what it survives, or `code` accepts the loss.
+pub(super) async fn admit_store_move(
+    context: &Context,
+    tenant: &VirtualClusterInstance,
+    target: &str,
+    code: &str,
+) -> ApiResult<()> {
+    let survey = Survey::read(context).await?;
+    let project = project_of(context, tenant.namespace()).await?;
+
+    let mut moved = Box::new(tenant.clone());
+    match survey.groups.iter().find(|group| group.name() == target) {
+        Some(group) => moved.status.store.set_group(group),
+        None => target.clone_into(&mut moved.status.store.group),
+    }
+    // A regional group takes a tenant cluster over right after the move.
+    moved.status.store.autonomous = !moved.status.store.region.is_empty();
+
+    let Some(lowering) = survey.lowering(project.as_deref(), tenant, &moved) else {
+        return Ok(());
+    };
+    let store = &tenant.status.store;
+    let confirmation = Confirmation {
+        action: format!("a move of tenant cluster {:?}", tenant.name()),
+        name: tenant.name(),
+        state: json!([tenant.metadata.uid, store.group, store.requests, target, lowering]),
+        losses: vec![protection_line(&lowering)],
+    };
+    confirmation.require(FIELD_CONFIRM, code)
+}
+
+/// Describes how an update lowers what a tenant cluster survives. `after` has the definition that it will get.
+pub(crate) async fn lowered_by_update(
+    context: &Context,
+    before: &VirtualClusterInstance,
+    after: &VirtualClusterInstance,
+) -> ApiResult<Option<String>> {
+    let mut updated = Box::new(after.clone());
+    if template_name(after).is_some() && definition(before) != definition(after) {
+        instance_metadata::apply(&mut updated, definition(before), definition(after));
+    }
+    if updated.spec.settings.placement_policy == before.spec.settings.placement_policy {
+        return Ok(None);
+    }
+
+    let survey = Survey::read(context).await?;
+    let project = project_of(context, before.namespace()).await?;
+    if survey.inventory.failover(project.as_deref(), &updated) == Failover::Invalid {
+        // The admission of the policy rejects it, so a question would be pointless.
+        return Ok(None);
+    }
+    Ok(survey.lowering(project.as_deref(), before, &updated))
+}
+
+/// A change that can lower what many tenant clusters survive.
+#[derive(Clone, Copy)]
+pub(crate) enum Proposal<'a> {
+    /// The removal of the server with this name.
+    RemoveServer(&'a str),
+    /// The revocation or the removal of the connected cluster with this name.
+    RemoveHost(&'a str),
+    /// Other voters of a regional store group.
+    Voters(&'a StoreGroup),
+    /// Other rules in a placement policy.
+    Policy(&'a PlacementPolicy),
+    /// Another placement policy of a project.
+    Project(&'a Project),
+}
+
+/// Returns the lines that say for how many tenant clusters `proposal` lowers what they survive, and how for the first
+/// few. There are none if it lowers nothing.
+async fn impact(context: &Context, proposal: Proposal<'_>) -> ApiResult<Vec<String>> {
+    let survey = Survey::read(context).await?;
+    let projects = all_projects(context).await?;
+
+    let mut fleet = survey.fleet.clone();
+    let mut namespace = String::new();
+    let mut changed_inventory = None;
+    match proposal {
+        Proposal::RemoveServer(name) => fleet.remove_server(name),
+        Proposal::RemoveHost(name) => fleet.remove_host(name),
+        Proposal::Voters(group) => fleet.set_voters(group, &survey.servers),
+        Proposal::Policy(policy) => changed_inventory = Some(survey.inventory.with_policy(policy)),
+        Proposal::Project(project) => namespace = project_namespace(project.name()),
+    }
+    let before = Scenario::new(survey.fleet.clone());
+    let after = Scenario::new(fleet);
+
+    let mut count = 0_usize;
+    let mut lines = Vec::new();
+    let mut compare = |tenant: &VirtualClusterInstance| {
+        let project = projects.get(tenant.namespace());
+        let old = survey.inventory.failover(project, tenant);
+        let new = match (proposal, &changed_inventory) {
+            (Proposal::Project(changed), _) => survey.inventory.failover(Some(changed), tenant),
+            (_, Some(inventory)) => inventory.failover(project, tenant),
+            (_, None) => old.clone(),
+        };
+        let Some(lowering) = before.outlook(tenant, &old).lowering(&after.outlook(tenant, &new)) else {
+            return;
+        };
+
+        count += 1;
+        if count <= MAX_DESCRIBED {
+            let project = project_of_namespace(tenant.namespace()).unwrap_or_default();
+            lines.push(format!("{project}/{}: {lowering}", tenant.name()));
+        }
+    };
+    for_each_tenant(context, &namespace, &mut compare).await?;
+
+    if count > 0 {
+        let summary = format!("this lowers what {count} tenant cluster(s) survive");
+        lines.insert(0, protection_line(&summary));
+    }
+    Ok(lines)
+}
+
+/// Returns the lines of [`impact`] for a removal. A failure to compute them must not keep an operator from it.
+pub(crate) async fn removal_warnings(context: &Context, proposal: Proposal<'_>) -> Vec<String> {
+    Box::pin(impact(context, proposal)).await.unwrap_or_else(|error| {
+        tracing::warn!(error = error.message, "cannot tell what a removal lowers");
+        vec![protection_line(
+            "it is not known what tenant clusters survive after this",
+        )]
+    })
+}
+
+/// Removes the confirmation code from an object that is being written, and returns it.
+pub(crate) fn take_code(metadata: &mut ObjectMeta) -> String {
+    metadata.annotations.remove(ANNOTATION_CONFIRM).unwrap_or_default()
+}
+
+/// Fails unless the update of an object to `new` lowers nothing, or `code` accepts that. `noun` names its kind.
+pub(crate) async fn admit_update<S: Serialize + Sync, T: Sync>(
+    context: &Context,
+    noun: &str,
+    new: &Object<S, T>,
+    proposal: Proposal<'_>,
+    code: &str,
+) -> ApiResult<()> {
+    let losses = Box::pin(impact(context, proposal)).await?;
+    if losses.is_empty() {
+        return Ok(());
+    }
+
+    // The tenant clusters are left out, because a large installation keeps getting new ones.
+    let confirmation = Confirmation {
+        action: format!("this change of {noun} {:?}", new.name()),
+        name: new.name(),
+        state: json!([new.metadata.uid, new.metadata.generation, new.spec]),
+        losses,
+    };
+    confirmation.require(&format!("the annotation {ANNOTATION_CONFIRM}"), code)
+}
