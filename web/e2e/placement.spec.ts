@@ -90,9 +90,10 @@ test('a member moves a tenant cluster within its policy, and sees the move', asy
     await page.goto(`/ui/tenants/${project}/dev/placement`);
     await choose(page, 'Placement policy', project);
     await button(page, 'Save').click();
-    await expect(page.getByRole('region', { name: 'Current placement' })).toContainText(
-      /Store group\s*(eu|us).*eu, us/,
-    );
+    const placement = page.getByRole('region', { name: 'Current placement' });
+    await expect(placement).toContainText('eu, us');
+    await expect(placement).not.toContainText('Store group');
+    await expect(page.getByRole('region', { name: 'Protection' })).toContainText(/Survives\s*(The loss|Nothing)/);
 
     await button(page, 'More actions').click();
     await page.getByRole('menuitem', { name: 'Move', disabled: false }).click();

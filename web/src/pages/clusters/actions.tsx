@@ -9,6 +9,7 @@ import { command, plural } from '@/lib/format';
 import { useGo } from '@/lib/navigation';
 import { paths, withSearch } from '@/lib/paths';
 import { clusterState, isKubernetes } from './cluster';
+import { Lowering } from './Lowering';
 
 /** Returns the URL of the dialog that enrols a cluster's agent. */
 export function enrolPath(name: string): string {
@@ -24,7 +25,13 @@ function revokeAgent(cluster: Cluster): void {
   const { name } = cluster.metadata;
   confirm({
     title: `Revoke the agent of ${name}?`,
-    body: 'All servers disconnect the agent at once. Its tenant clusters lose access to their data until they fail over or an agent enrols with a new token. All tenant clusters whose keys it had get new ones, and their service account tokens and client certificates stop working at once.',
+    body: (
+      <Lowering cluster={cluster} removal="revocation">
+        All servers disconnect the agent at once. Its tenant clusters lose access to their data until they fail over or
+        an agent enrols with a new token. All tenant clusters whose keys it had get new ones, and their service account
+        tokens and client certificates stop working at once.
+      </Lowering>
+    ),
     action: 'Revoke agent',
     danger: true,
     typeToConfirm: name,
@@ -37,9 +44,13 @@ function deleteCluster(cluster: Cluster, onDeleted?: () => void): void {
   const { name } = cluster.metadata;
   confirm({
     title: `Delete ${name}?`,
-    body: isKubernetes(cluster)
-      ? 'This also revokes its agent, and cannot be undone. The agent stays installed, unless you use this command instead.'
-      : 'This also revokes its agent, and cannot be undone. Stop the agent on its host afterwards.',
+    body: (
+      <Lowering cluster={cluster} removal="deletion">
+        {isKubernetes(cluster)
+          ? 'This also revokes its agent, and cannot be undone. The agent stays installed, unless you use this command instead.'
+          : 'This also revokes its agent, and cannot be undone. Stop the agent on its host afterwards.'}
+      </Lowering>
+    ),
     action: 'Delete cluster',
     danger: true,
     typeToConfirm: name,

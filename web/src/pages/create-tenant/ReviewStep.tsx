@@ -92,7 +92,7 @@ export function ReviewStep({ parameters, ...props }: StepProps & { project: Proj
           <Fields {...props} error={error} />
           <Select
             label="Store"
-            description="A regional store has faster writes, but the tenant cluster cannot fail over to another region."
+            description="With a regional store, writes are faster, but the tenant cluster does not survive the loss of its region."
             placeholder="Automatic"
             data={STORES}
             value={draft.store}

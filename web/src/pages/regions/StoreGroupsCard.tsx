@@ -1,7 +1,7 @@
 import { Stack, Text } from '@mantine/core';
 import { request } from '@/api/client';
 import { useList } from '@/api/live';
-import { objectPath, resource, type ObjectOf } from '@/api/resources';
+import { objectPath, STORE_GROUPS, type StoreGroup } from '@/api/resources';
 import { runCommand } from '@/api/write';
 import { ActionButton } from '@/components/actions';
 import { confirm } from '@/components/ConfirmDialog';
@@ -11,9 +11,6 @@ import { EmptyState } from '@/components/states';
 import { DataTable, type Column } from '@/components/table/DataTable';
 import { command, cutOffSince, formatBytes, sentence } from '@/lib/format';
 import { StateBadge } from './ServerStatus';
-
-type StoreGroup = ObjectOf<'dev.hanse.v1.StoreGroup'>;
-const STORE_GROUPS = resource<StoreGroup>('hanse.dev/v1', 'StoreGroup', 'storegroups');
 
 /** The fields of the subresource `repairplan` that the dialog uses. */
 interface RepairPlan {

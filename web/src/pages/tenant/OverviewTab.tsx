@@ -29,6 +29,7 @@ import { IssuedCredentialsCard } from './IssuedCredentialsCard';
 import { grantsOf } from './sharing';
 import { describeSleep, exactDuration, sleepConfig } from './sleep';
 import { LastActivity } from './SleepTab';
+import { SurvivalCard } from './SurvivalCard';
 import { isSpace, NON_DELETABLE, nounOf, tenantAction, tenantCommand, tenantPath } from './tenant';
 import classes from './tenant.module.css';
 import { UpgradeProgress, VersionNotices } from './UpgradeTab';
@@ -109,6 +110,7 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
               <CodeBlock label="connect command" code={tenantCommand('connect', tenant)} />
             </Stack>
           </Card>
+          {!isSpace(tenant) && <SurvivalCard tenant={tenant} />}
           <CredentialsCard tenant={tenant} />
           <EncryptionCard tenant={tenant} />
           <IssuedCredentialsCard tenant={tenant} />

@@ -1,7 +1,8 @@
 import { Stack } from '@mantine/core';
 import { CircleDashed } from 'lucide-react';
 import { useList, useObject } from '@/api/live';
-import { PROJECTS, TENANTS, type Tenant } from '@/api/resources';
+import { PROJECTS, STORE_GROUPS, TENANTS, type Tenant } from '@/api/resources';
+import { useCan } from '@/api/session';
 import { AppLink } from '@/components/AppLink';
 import { Feed, FeedItem } from '@/components/Conditions';
 import { ObjectForm } from '@/components/editor/ObjectForm';
@@ -25,6 +26,7 @@ import {
 import { PolicySelect } from '../failover/PolicySelect';
 import { describeHost, KIND_TONES, outcome, relocationsOf } from '../failover/timeline';
 import { EditGuard } from '../projects/EditGuard';
+import { SurvivalCard } from './SurvivalCard';
 import classes from './tenant.module.css';
 
 export function PlacementTab({ tenant }: { tenant: Tenant }) {
@@ -37,9 +39,12 @@ export function PlacementTab({ tenant }: { tenant: Tenant }) {
         <Card title="Host changes" flush>
           <History tenant={tenant} />
         </Card>
-        <Card title="Current placement">
-          <Current tenant={tenant} />
-        </Card>
+        <Stack>
+          <SurvivalCard tenant={tenant} />
+          <Card title="Current placement">
+            <Current tenant={tenant} />
+          </Card>
+        </Stack>
       </div>
       <Card>
         <ObjectForm editor={editor}>
@@ -85,12 +90,12 @@ function StoreProgress({ tenant }: { tenant: Tenant }) {
     );
   }
 
-  const { target, phase = 'Pending', copiedBytes = 0, totalBytes = 0 } = migration;
+  const { phase = 'Pending', copiedBytes = 0, totalBytes = 0 } = migration;
   const copied = totalBytes ? `${formatBytes(copiedBytes)} of ${formatBytes(totalBytes)} copied` : 'copying';
   const state = { Pending: 'waiting to start', Copying: copied, Aborting: 'aborting' }[phase];
   return (
     <Notice icon={CircleDashed}>
-      Moving its objects to store group {target}: {state}. {sentence(error ?? '')}
+      Moving its objects to other servers: {state}. {sentence(error ?? '')}
     </Notice>
   );
 }
@@ -120,6 +125,7 @@ function policyLink(name: string | undefined) {
 function Current({ tenant }: { tenant: Tenant }) {
   const project = useObject(PROJECTS, projectOf(tenant));
   const policies = useList(PLACEMENT_POLICIES);
+  const seesGroups = useCan({ verb: 'list', resource: STORE_GROUPS }).allowed;
   if (project.loading || policies.loading) return <Loading />;
 
   const inherited = policyName(project.data);
@@ -131,7 +137,6 @@ function Current({ tenant }: { tenant: Tenant }) {
     ['Connected cluster', hostOf(tenant)],
     ['Region', tenant.status?.placement?.region],
     ['Away from', tenant.status?.placement?.displacedFrom],
-    ['Store group', tenant.status?.store?.group],
     ["Project's policy", project.data ? policyLink(inherited) : 'Unknown'],
     ['Own policy', policyLink(own)],
   ];
@@ -140,17 +145,17 @@ function Current({ tenant }: { tenant: Tenant }) {
   const storeRegion = tenant.status?.store?.region;
   if (bound?.length) facts.push(['Data residency', bound.join(', ')]);
   if (storeRegion) facts.push(['Regional store', `It runs only in ${storeRegion}, whatever the policies allow`]);
-  if (tenant.status?.store?.autonomous) facts.push(['Autonomy', 'It keeps working if its region is cut off']);
-  else if (storeRegion) facts.push(['Autonomy', 'Not confirmed. It may stop working if its region is cut off']);
+  if (seesGroups) facts.push(['Store group', tenant.status?.store?.group]);
 
   const helm = tenant.status?.helm;
   if (helm?.backingStore === 'Cluster') {
     facts.push(['Failover', 'Off, because its state is stored in its connected cluster']);
   } else if (rules) {
+    const failover = describeFailover(rules, helm ? HELM_WAIT_SECONDS : undefined);
     facts.push(
       ['Allowed regions', describeAllowed(rules)],
       ['Preferred regions', describePreferred(rules)],
-      ['Failover', describeFailover(rules, helm ? HELM_WAIT_SECONDS : undefined)],
+      ['Failover', rules.failover?.enabled === false ? failover : `${failover}, if another host can run it`],
       ['Failback', describeFailback(rules)],
     );
     if (helm) {
