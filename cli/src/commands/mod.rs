@@ -166,7 +166,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     #[cfg(feature = "server")]
     Backup(fleet::backup_command::BackupCommand),
-    /// Show the status of regions, servers, agents and tenant clusters
+    /// Say whether the installation is healthy, and show its regions (-o wide adds servers, Raft and agents)
     Status(OutputArgs),
     /// Check quorum, ports, certificates, clocks, disks and versions
     Doctor(fleet::doctor::DoctorArgs),

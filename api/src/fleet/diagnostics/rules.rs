@@ -33,7 +33,7 @@ const MAX_NAMES: usize = 10;
 /// Time after which a connected region should have handed a tenant cluster back.
 const MAX_HANDOVER_TIME: Duration = Duration::from_secs(300);
 /// Subject of the findings that concern no single server.
-const INSTALLATION: &str = "installation";
+pub(super) const INSTALLATION: &str = "installation";
 
 /// Outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -1,6 +1,7 @@
 //! Tests of the rules: each fault changes one fact of a healthy installation.
 
 use super::rules::{Severity, evaluate};
+use super::verdict::{Verdict, judge};
 use crate::Timestamp;
 use serde_json::{Value, json};
 
@@ -95,6 +96,34 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
             .iter()
             .map(|finding| format!("{} {:?}", finding.check.name(), finding.status));
         assert_eq!(Vec::from_iter(found).join(", "), expected, "{path} = {value}");
+    }
+}
+
+#[test]
+fn verdict_names_the_most_urgent_problem_first() {
+    let down = json!({"name": "b", "voter": true, "raft": {"error": "refused"}});
+    let first = healthy()["servers"][0].take();
+    for (path, value, expected, check) in [
+        ("/observer", json!("a"), Verdict::Healthy, None),
+        ("/agents/0/online", json!(false), Verdict::Degraded, Some("agents")),
+        ("/servers/1", down.clone(), Verdict::Degraded, Some("ports")),
+        (
+            "/regionalGroups",
+            json!({"lost": ["b"]}),
+            Verdict::Degraded,
+            Some("quorum"),
+        ),
+        ("/servers", json!([first, down]), Verdict::Down, Some("quorum")),
+        ("/servers", json!([]), Verdict::Unknown, None),
+    ] {
+        let mut facts = healthy();
+        *facts.pointer_mut(path).unwrap() = value;
+        let facts = serde_json::from_value(facts).unwrap();
+        let findings = evaluate(&facts, Timestamp::from_millis(1));
+
+        let (verdict, problems) = judge(&facts, &findings);
+        let named = problems.first().map(|finding| finding.check.name());
+        assert_eq!((verdict, named), (expected, check), "{path}");
     }
 }
 

@@ -181,6 +181,8 @@ pub(crate) fn state(
         "Draining"
     } else if region.spec.drain {
         "Drained"
+    } else if own.total == 0 {
+        "NoServers"
     } else if own.online < own.total {
         "Degraded"
     } else {

@@ -1,19 +1,22 @@
-//! `hanse status`: an overview of regions, servers, agents and tenant clusters.
+//! `hanse status`: the verdict of the checks of `hanse doctor`, and an overview of the installation.
 
 use crate::app::App;
-use crate::client::Served;
+use crate::client::{ManagementClient, Served};
 use crate::commands::tenants::list;
-use crate::objects;
 use crate::output::Format;
 use crate::output::style::Painter;
-use crate::output::table::Table;
-use hanse_api::fleet::store_group::BUILT_IN_ID;
+use crate::output::table::{Table, sanitize};
+use crate::{objects, tenant};
+use hanse_api::fleet::diagnostics::facts::InstallationFacts;
+use hanse_api::fleet::diagnostics::rules::{Finding, evaluate};
+use hanse_api::fleet::diagnostics::verdict::{Verdict, judge};
 use hanse_api::fleet::{Cluster, GroupProgress, Region, Server, StoreGroup};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::{Condition, Timestamp};
 use hanse_local::error::{ErrorClass, Result};
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 /// Data shown by `status`. `-o json` and `-o yaml` print it unchanged.
 #[derive(Debug, Default, Serialize)]
@@ -37,7 +40,7 @@ async fn show(app: &App, format: Format) -> Result<()> {
     let regions = management.api::<Region>();
     let servers = management.api::<Server>();
     let clusters = management.api::<Cluster>();
-    let tenants = management.api::<VirtualClusterInstance>();
+    let tenants = management.api::<VirtualClusterInstance>().live(format == Format::Wide);
     let groups = Box::pin(async {
         match management.api::<StoreGroup>().list().await {
             // A server or a role may be older than store groups.
@@ -52,6 +55,10 @@ async fn show(app: &App, format: Format) -> Result<()> {
         Some(hint) if error.kind() == ErrorClass::Unreachable => error.with_hint(hint),
         _ => error,
     });
+    let is_text = matches!(format, Format::Table | Format::Wide);
+    if is_text && lists_result.as_ref().is_err_and(|error| error.kind().retryable()) {
+        app.output.line("Down, or not reachable from here.")?;
+    }
     let (regions, servers, store_groups, clusters, tenants) = lists_result?;
 
     let server = management.http().base().to_string();
@@ -63,8 +70,57 @@ async fn show(app: &App, format: Format) -> Result<()> {
         clusters,
         tenants,
     };
-    let text = render(&status, app.clock.wall(), format == Format::Wide, app.output.out);
-    app.output.show(format, &status, &text)
+    if app.output.print_document(format, &status)? {
+        return Ok(());
+    }
+
+    let facts = Box::pin(facts(&management)).await?;
+    let now = app.clock.wall();
+    let findings = facts.as_ref().map(|facts| evaluate(facts, now)).unwrap_or_default();
+    let paint = app.output.out;
+    let body = if format == Format::Wide {
+        details(&status, &findings, now, paint)
+    } else {
+        overview(&status, now, paint)
+    };
+    app.output
+        .print(&format!("{}\n{body}", verdict(facts.as_ref(), &findings, paint)))
+}
+
+/// Returns the facts of `hanse doctor`, or `None` if the user may not read them.
+async fn facts(management: &ManagementClient) -> Result<Option<InstallationFacts>> {
+    match super::doctor::fetch(management).await {
+        Err(error) if error.kind() == ErrorClass::Denied => Ok(None),
+        fetched => fetched.map(Some),
+    }
+}
+
+/// Renders the verdict, with the most urgent problem and what to do about it.
+fn verdict(facts: Option<&InstallationFacts>, findings: &[Finding], paint: Painter) -> String {
+    let Some(facts) = facts else {
+        return format!(
+            "{}: only an administrator can run the checks.\n",
+            paint.yellow("Unknown")
+        );
+    };
+
+    let (verdict, problems) = judge(facts, findings);
+    let word = match verdict {
+        Verdict::Healthy => return format!("{}: all checks have passed.\n", paint.green("Healthy")),
+        Verdict::Degraded => paint.yellow("Degraded"),
+        Verdict::Down => paint.red("Down"),
+        Verdict::Unknown => paint.yellow("Unknown"),
+    };
+    let Some((first, others)) = problems.split_first() else {
+        return format!("{word}: the server has examined no servers.\n");
+    };
+
+    let problem = sanitize(format!("{}: {}", first.subject, first.message));
+    let mut text = format!("{word}: {problem}\nNext: {}\n", sanitize(first.remedy.clone()));
+    if !others.is_empty() {
+        text.push_str(&format!("`hanse doctor` shows {} more problem(s).\n", others.len()));
+    }
+    text
 }
 
 /// Returns a hint that lists the running local processes, for when no gateway is reachable.
@@ -90,31 +146,80 @@ fn local_hint(app: &App) -> Option<String> {
     ))
 }
 
-fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> String {
+/// Renders one row for each region, the problems of servers and agents, and the number of tenant clusters.
+fn overview(status: &StatusReport, now: Timestamp, paint: Painter) -> String {
+    let up_of_all = |states: Vec<bool>| format!("{}/{}", states.iter().filter(|is_up| **is_up).count(), states.len());
+    let row = |region: &Served<Region>| {
+        let name = region.name();
+        let servers = status.servers.iter().filter(|server| server.spec.region == name);
+        let hosts = status.clusters.iter().filter(|cluster| cluster.spec.region == name);
+        let hosted = status.tenants.iter().filter(|vci| tenant::region(vci) == name);
+        vec![
+            name.to_owned(),
+            super::drain::state(region, &status.servers, &status.tenants, now),
+            up_of_all(servers.map(|server| server.status.online).collect()),
+            up_of_all(
+                hosts
+                    .map(|host| !sessions(&status.servers, host.name()).is_empty())
+                    .collect(),
+            ),
+            hosted.count().to_string(),
+        ]
+    };
+
+    let table = Table::of(
+        &["REGION", "STATE", "SERVERS", "HOSTS", "TENANTS"],
+        &status.regions,
+        row,
+    );
+    format!(
+        "{}{}{}\nTenant clusters: {}\n",
+        table.render(paint),
+        super::server::settings_warnings(&status.servers),
+        agent_messages(&status.clusters),
+        count_by_phase(&status.tenants)
+    )
+}
+
+/// Returns the number of `tenants` in each phase, as in `2 Ready, 1 Sleeping`.
+fn count_by_phase(tenants: &[Served<VirtualClusterInstance>]) -> String {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for vci in tenants {
+        // The phase of a tenant cluster whose region is cut off is only the last known one.
+        let phase = match vci.status.store.cut_off_since {
+            Some(_) => "Unknown",
+            None => tenant::shown_phase(vci),
+        };
+        *counts.entry(phase).or_default() += 1;
+    }
+
+    if counts.is_empty() {
+        return "none; create one with `hanse create NAME`".to_owned();
+    }
+    Vec::from_iter(counts.iter().map(|(phase, count)| format!("{count} {phase}"))).join(", ")
+}
+
+/// Renders a table for each kind of object, with the state of Raft.
+fn details(status: &StatusReport, findings: &[Finding], now: Timestamp, paint: Painter) -> String {
     let mut sections = Vec::new();
 
     let table = (!status.regions.is_empty()).then(|| regions(status, now));
     sections.push(section("Regions", table, "", paint));
 
-    let table = (!status.servers.is_empty()).then(|| servers(&status.servers, wide));
+    let table = (!status.servers.is_empty()).then(|| servers(&status.servers));
     let warnings = super::server::settings_warnings(&status.servers);
     sections.push(section("Servers", table, &warnings, paint));
 
     if !status.store_groups.is_empty() {
-        let table = super::store_group::table(&status.store_groups);
+        let table = super::store_group::table(&status.store_groups, findings);
         sections.push(section("Store groups", Some(table), "", paint));
     }
 
-    let table = (!status.clusters.is_empty()).then(|| agents(&status.clusters, &status.servers, &status.tenants, wide));
+    let table = (!status.clusters.is_empty()).then(|| agents(&status.clusters, &status.servers, &status.tenants, true));
     sections.push(section("Agents", table, &agent_messages(&status.clusters), paint));
 
-    if status.tenants.is_empty() {
-        let hint = "none; create one with `hanse create NAME`\n";
-        sections.push(section("Tenants", None, hint, paint));
-    } else {
-        let table = list::table(&status.tenants, now, wide);
-        sections.push(section("Tenants", Some(table), "", paint));
-    }
+    let table = (!status.tenants.is_empty()).then(|| list::table(&status.tenants, now, true));
+    sections.push(section("Tenants", table, "", paint));
 
     sections.join("\n")
 }
@@ -141,20 +246,18 @@ fn regions(status: &StatusReport, now: Timestamp) -> Table {
     table
 }
 
-/// Builds the table of servers, with one row per server and Raft group. Unless `wide`, only built-in groups count.
-fn servers(servers: &[Served<Server>], wide: bool) -> Table {
-    let mut headers = vec!["NAME", "REGION", "ONLINE", "GROUP", "ROLE", "TERM", "APPLIED", "LAG"];
-    if wide {
-        headers.extend(["LEADER", "REVISION", "VERSION", "GATEWAY"]);
-    }
-    let mut table = Table::new(&headers);
+/// Builds the table of servers, with one row per server and Raft group.
+fn servers(servers: &[Served<Server>]) -> Table {
+    let mut table = Table::new(&[
+        "NAME", "REGION", "ONLINE", "GROUP", "ROLE", "TERM", "APPLIED", "LAG", "LEADER", "REVISION", "VERSION",
+        "GATEWAY",
+    ]);
 
     for server in servers {
         let spec = &server.spec;
         let status = &server.status;
 
-        let shown = status.groups.iter().filter(|group| wide || group.group <= BUILT_IN_ID);
-        let mut groups = Vec::from_iter(shown.map(Some));
+        let mut groups = Vec::from_iter(status.groups.iter().map(Some));
         // A server that reports no group still gets a row.
         if status.groups.is_empty() {
             groups.push(None);
@@ -261,6 +364,7 @@ mod tests {
             ([("eu", false), ("us", true), ("ap", true)], "Offline"),
             ([("eu", true), ("us", false), ("ap", false)], "NoQuorum"),
             ([("eu", true), ("eu", false), ("ap", true)], "Degraded"),
+            ([("us", true), ("us", true), ("ap", true)], "NoServers"),
         ] {
             assert_eq!(
                 crate::commands::fleet::drain::state(&region, &servers.map(server), &[], Timestamp::from_millis(0)),
@@ -269,9 +373,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn renders_all_sections() {
-        let status = StatusReport {
+    fn report() -> StatusReport {
+        StatusReport {
             server: "https://a".into(),
             regions: [json!({"metadata": {"name": "eu"}, "status": {"coordinator": "eu-1", "coordinatorEpoch": 7}})]
                 .map(decoded)
@@ -301,31 +404,50 @@ mod tests {
             ]
             .map(decoded)
             .into(),
-            ..StatusReport::default()
-        };
-        let text = render(&status, Timestamp::from_millis(0), false, Painter::new(false));
+            store_groups: vec![decoded(
+                json!({"metadata": {"name": "local"}, "status": {"ready": true}}),
+            )],
+            tenants: [
+                json!({"status": {"phase": "Ready", "placement": {"region": "eu"}}}),
+                json!({"status": {"phase": "Ready", "store": {"cutOffSince": "1970-01-01T00:00:00Z"}}}),
+            ]
+            .map(decoded)
+            .into(),
+        }
+    }
+
+    #[test]
+    fn overview_has_one_row_for_each_region() {
         let expected = "\
-Regions
-NAME   COORDINATOR   STATE
-eu     eu-1          Active
-
-Servers
-NAME   REGION   ONLINE   GROUP        ROLE       TERM   APPLIED   LAG
-eu-1   eu       yes      management   Leader     3      90        0
-eu-1   eu       yes      tenants      Follower   2      1200      4
-us-1   us       no       -            -          -      -         -
-
-Agents
-CLUSTER   REGION   ONLINE   SESSIONS   PHASE         TENANTS   VERSION
-eu        eu       yes      eu-1       Initialized   0         1.1.0
-us        us       no       -          Initialized   0         -
-ap        ap       no       -          Revoked       0         -
+REGION   STATE    SERVERS   HOSTS   TENANTS
+eu       Active   1/1       1/1     1
 eu: ManualUpgrade: upgrade it
 what to do
 
-Tenants
-none; create one with `hanse create NAME`
+Tenant clusters: 1 Ready, 1 Unknown
 ";
-        assert_eq!(text, expected);
+        assert_eq!(
+            overview(&report(), Timestamp::from_millis(0), Painter::new(false)),
+            expected
+        );
+    }
+
+    #[test]
+    fn group_that_fails_a_check_is_in_the_verdict_and_not_ready() {
+        let now = Timestamp::from_millis(0);
+        let paint = Painter::new(false);
+        let server = json!({"name": "eu-1", "voter": true, "groups": {"management": {"leader": true}}});
+        let facts: InstallationFacts = decoded(json!({"servers": [server], "regionalGroups": {"local": ["us-1"]}}));
+        let findings = evaluate(&facts, now);
+
+        let text = verdict(Some(&facts), &findings, paint);
+        assert!(text.starts_with("Degraded: store group local: 0 of 1 voters"), "{text}");
+        assert!(text.contains("\nNext: ") && text.contains("more problem(s)"), "{text}");
+        assert!(verdict(None, &[], paint).starts_with("Unknown"));
+
+        let text = details(&report(), &findings, now, paint);
+        for part in ["Not ready, 0 of 1 voters", "TERM", "Revoked"] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
     }
 }

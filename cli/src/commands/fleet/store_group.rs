@@ -10,6 +10,7 @@ use crate::output::progress::Step;
 use crate::output::table::Table;
 use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
+use hanse_api::fleet::diagnostics::rules::{Finding, Severity};
 use hanse_api::fleet::store_group::restore_notice;
 use hanse_api::fleet::{MemberRole, StoreClass, StoreGroup, StoreGroupSpec};
 use hanse_api::kinds::STORE_GROUPS;
@@ -125,7 +126,7 @@ pub(crate) async fn run(app: &App, command: &StoreGroupCommand) -> Result<()> {
     match command {
         StoreGroupCommand::List(output) => {
             let all = api.list().await?;
-            let table = table(&all).or_note("no store groups found; they appear once the servers have started");
+            let table = table(&all, &[]).or_note("no store groups found; they appear once the servers have started");
             app.output.list(output.output, &all, &table)
         }
         StoreGroupCommand::Get { name, output } => objects::get::<StoreGroup>(app, name, output.output).await,
@@ -270,7 +271,8 @@ fn state(group: &StoreGroup) -> String {
         return restore_notice(&status.restore_command);
     }
 
-    let mut parts = vec![if status.ready { "Ready" } else { "Not ready" }.to_owned()];
+    let is_ready = status.ready && status.cut_off_since.is_none();
+    let mut parts = vec![if is_ready { "Ready" } else { "Not ready" }.to_owned()];
     if let Some(reason) = pending(group) {
         parts.push(reason);
     }
@@ -288,13 +290,17 @@ fn state(group: &StoreGroup) -> String {
     parts.join(", ")
 }
 
-/// Builds the table of store groups. The lag is that of the slowest member.
-pub(super) fn table(groups: &[Served<StoreGroup>]) -> Table {
+/// Builds the table of store groups. The lag is that of the slowest member. A failure among the `findings` of
+/// `hanse doctor` replaces the state of its group.
+pub(super) fn table(groups: &[Served<StoreGroup>], findings: &[Finding]) -> Table {
     let headers = [
         "NAME", "CLASS", "REGION", "VOTERS", "LEARNERS", "LEADER", "TENANTS", "SIZE", "LAG", "STATUS",
     ];
     Table::of(&headers, groups, |group| {
         let names = |role| Vec::from_iter(servers(group, role)).join(",");
+        let subject = format!("store group {}", group.name());
+        let is_failure = |finding: &&Finding| finding.subject == subject && finding.status == Severity::Failed;
+        let failure = findings.iter().find(is_failure);
         vec![
             group.name().to_owned(),
             objects::variant(group.spec.class),
@@ -305,7 +311,7 @@ pub(super) fn table(groups: &[Served<StoreGroup>]) -> Table {
             group.status.tenants.to_string(),
             format_bytes(group.status.bytes),
             objects::cell(group.status.members.iter().filter_map(|member| member.lag).max()),
-            state(group),
+            failure.map_or_else(|| state(group), |failure| format!("Not ready, {}", failure.message)),
         ]
     })
 }

@@ -336,7 +336,7 @@ fn check_agent_revocation(installation: &Installation) -> Result<()> {
     wait_for_agents(installation, &["eu", "us"])?;
     let remedy = "hanse agent token create --cluster ap";
     eventually("the revocation in `hanse status`", || {
-        let message = installation.hanse("status")?;
+        let message = installation.hanse("status -o wide")?;
         ensure!(message.contains(remedy) && message.contains("Revoked"), "{message}");
         Ok(())
     })?;

@@ -13,6 +13,7 @@ use hanse_api::fleet::diagnostics::facts::{Check, InstallationFacts, Problem};
 use hanse_api::fleet::diagnostics::rules::{self, Finding, Severity};
 use hanse_local::error::{Error, ErrorClass, Result};
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 const USE_LOCAL_MODE: &str = "Run `hanse doctor --config FILE` on a server's host or in its pod. It needs no quorum.";
@@ -102,7 +103,7 @@ async fn collect(app: &App, source: &SourceArgs) -> Result<InstallationFacts> {
 }
 
 /// Asks a gateway for the facts. If it cannot provide them, the reason is the only fact.
-async fn fetch(management: &ManagementClient) -> Result<InstallationFacts> {
+pub(super) async fn fetch(management: &ManagementClient) -> Result<InstallationFacts> {
     let http = management.http();
     let (check, error) = match http.send_once(&HttpRequest::get("/diagnostics")).await {
         Ok(response) => match management
@@ -126,30 +127,58 @@ async fn fetch(management: &ManagementClient) -> Result<InstallationFacts> {
 }
 
 impl Report {
-    /// Renders the findings as a table, followed by each remedy once.
+    /// Renders the findings as a table, followed by each remedy once, with the subjects that need it.
     pub(crate) fn render(&self, paint: Painter) -> String {
         let mut table = Table::new(&["CHECK", "SUBJECT", "STATUS", "DETAILS"]);
-        let mut remedies = Vec::new();
         for finding in &self.findings {
-            let check = finding.check.name();
             table.row(vec![
-                check.to_owned(),
+                finding.check.name().to_owned(),
                 finding.subject.clone(),
                 format!("{:?}", finding.status),
                 finding.message.clone(),
             ]);
-
-            let line = format!("  {check}: {}\n", sanitize(finding.remedy.clone()));
-            if !finding.remedy.is_empty() && !remedies.contains(&line) {
-                remedies.push(line);
-            }
         }
 
+        let remedies = remedy_lines(&self.findings);
         let heading = if remedies.is_empty() {
             ""
         } else {
             "\nWhat to do (see also docs/guides/runbook.md):\n"
         };
         format!("{}{heading}{}", table.render(paint), remedies.concat())
+    }
+}
+
+/// Returns one line for each remedy, as in `  ports (eu-1, us-1): Start the server.`
+fn remedy_lines(findings: &[Finding]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for finding in findings.iter().filter(|finding| !finding.remedy.is_empty()) {
+        let is_alike = |other: &&Finding| other.check == finding.check && other.remedy == finding.remedy;
+        let subjects = BTreeSet::from_iter(findings.iter().filter(is_alike).map(|other| other.subject.as_str()));
+        let subjects = Vec::from_iter(subjects).join(", ");
+
+        let text = format!("{} ({subjects}): {}", finding.check.name(), finding.remedy);
+        let line = format!("  {}\n", sanitize(text));
+        if !lines.contains(&line) {
+            lines.push(line);
+        }
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remedy_is_shown_once_with_all_of_its_subjects() {
+        let findings = [("us-1", "Open it."), ("eu-1", "Open it."), ("ap-1", "")].map(|(subject, remedy)| Finding {
+            check: Check::Ports,
+            subject: subject.to_owned(),
+            status: Severity::Warning,
+            message: String::new(),
+            remedy: remedy.to_owned(),
+        });
+        assert_eq!(remedy_lines(&findings), ["  ports (eu-1, us-1): Open it.\n"]);
     }
 }

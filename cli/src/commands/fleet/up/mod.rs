@@ -189,7 +189,7 @@ fn summary(plan: &Plan, tenant: Option<&str>, took: &str) -> String {
     let another = format!("hanse create team-b{}", elsewhere.unwrap_or_default());
     line(&another, "create another tenant cluster");
     line("hanse template list", "see the templates to create one from");
-    line("hanse status", "show regions, servers, agents and tenants");
+    line("hanse status", "check the installation");
     if let [first, _, ..] = &plan.regions[..] {
         line(
             &format!("hanse kill {first}"),
