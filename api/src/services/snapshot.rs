@@ -13,7 +13,7 @@ use serde_json::Value;
 pub const FINALIZER_SNAPSHOT: &str = "hanse.dev/snapshot-file";
 /// Label of a snapshot: the UID of its tenant cluster, for selectors.
 pub const LABEL_TENANT_UID: &str = "hanse.dev/tenant-uid";
-/// Condition of a tenant cluster with `snapshots.auto`. It is false if the last scheduled snapshot failed.
+/// Condition of a tenant cluster with scheduled snapshots. It is false if the last scheduled snapshot failed.
 pub const CONDITION_SCHEDULED_SNAPSHOTS: &str = "ScheduledSnapshots";
 
 /// A snapshot of a tenant cluster. Creating the object takes it.
@@ -66,7 +66,7 @@ pub enum SnapshotTrigger {
     /// A user asked for it.
     #[default]
     Manual,
-    /// The schedule in `snapshots.auto` was due.
+    /// The schedule in `snapshots.auto`, or else the default one, was due.
     Schedule,
     /// A restore was about to replace the data.
     Restore,
@@ -96,6 +96,9 @@ pub struct SnapshotStatus {
     pub deletion_error: String,
     /// Why it was taken.
     pub trigger: SnapshotTrigger,
+    /// True if the installation's default schedule took it. The default retention deletes no other snapshots.
+    #[serde(skip_serializing_if = "is_default")]
+    pub default_schedule: bool,
     /// Bucket that holds the file. Absent for the installation's storage.
     #[serde(skip_serializing_if = "is_default")]
     pub bucket: Option<ProjectBucket>,

@@ -29,6 +29,8 @@ const SAFETY_SUFFIX: &str = "-undo";
 pub struct SnapshotSettings {
     /// When snapshots are taken, and how long those are kept.
     pub schedule: Option<(Schedule, Retention)>,
+    /// True if the tenant cluster does not follow the default schedule either.
+    pub is_disabled: bool,
     /// Where all new snapshots are stored. `None` stands for the installation's storage.
     pub bucket: Option<ProjectBucket>,
 }

@@ -1,11 +1,13 @@
 //! The tenant clusters and their snapshots.
 
 use hanse_api::Conditions;
+use hanse_api::fleet::backup_schedule::{BACKUP_SCHEDULE_NAME, BackupSchedule};
 use hanse_api::fleet::uptime::Uptime;
-use hanse_api::kinds::{SNAPSHOTS, UPTIMES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{BACKUP_SCHEDULES, SNAPSHOTS, UPTIMES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::services::Snapshot;
+use hanse_api::services::retention::{Retention, Schedule};
 use hanse_api::services::snapshot::CONDITION_SCHEDULED_SNAPSHOTS;
-use hanse_api::services::snapshot_rules::{SnapshotSettings, is_used_by};
+use hanse_api::services::snapshot_rules::{SnapshotSettings, is_used_by, unsupported_reason};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{Cache, CachedObject, Handlers, Index, KindCache, ObjectRef};
 use hanse_telemetry::metrics::{MetricFamily, gauge_value, with_label};
@@ -19,8 +21,18 @@ pub struct SnapshotCache {
     pub(crate) snapshots: KindCache<Snapshot>,
     pub(crate) uptime: KindCache<Uptime>,
     settings: KindCache<SnapshotSettings>,
+    defaults: KindCache<BackupSchedule>,
     /// The tenant clusters by tenant key.
     by_key: Index<ObjectRef>,
+}
+
+/// The schedule that a tenant cluster follows.
+#[derive(Debug)]
+pub(crate) struct TenantSchedule {
+    pub(crate) times: Schedule,
+    pub(crate) retention: Retention,
+    /// True for the installation's default, and false for `snapshots.auto`.
+    pub(crate) is_default: bool,
 }
 
 /// Returns the tenant key of a snapshot.
@@ -50,6 +62,24 @@ impl SnapshotCache {
     pub(crate) fn tenant(&self, key: &ObjectRef) -> Option<(&CachedObject<VirtualClusterInstance>, &SnapshotSettings)> {
         let object_ref = self.by_key.get(key).first()?;
         self.tenants.get(object_ref).zip(self.settings.object(object_ref))
+    }
+
+    /// Returns the schedule of the tenant cluster with this key: its own, or else the default one.
+    pub(crate) fn schedule_of(&self, key: &ObjectRef) -> Option<TenantSchedule> {
+        let (tenant, settings) = self.tenant(key)?;
+        let (times, retention) = match &settings.schedule {
+            Some(own) => own.clone(),
+            None if settings.is_disabled || unsupported_reason(&tenant.object).is_some() => return None,
+            None => {
+                let defaults = self.defaults.get_by_name(BACKUP_SCHEDULE_NAME)?;
+                defaults.object.spec.default_snapshots(&key.name)?
+            }
+        };
+        Some(TenantSchedule {
+            times,
+            retention,
+            is_default: settings.schedule.is_none(),
+        })
     }
 
     /// Returns the snapshots of the tenant cluster with this key. The finished ones are ordered oldest first.
@@ -108,6 +138,10 @@ impl Cache for SnapshotCache {
             .on(UPTIMES, |c, delta| {
                 c.uptime.apply(delta);
                 None
+            })
+            .on(BACKUP_SCHEDULES, |c, delta| {
+                c.defaults.apply(delta);
+                c.tenant_keys()
             })
             .on(SNAPSHOTS, |c, delta| {
                 let before = c.snapshots.apply(delta);

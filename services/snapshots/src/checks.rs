@@ -104,23 +104,21 @@ pub(crate) async fn check_earlier(
 ) -> Result<(), StepError> {
     let deadline = ctx.clock.mono() + CHECK_TIMEOUT;
     let tenant = tenant_key(new);
-    let trigger = new.status.trigger;
+    let schedule = cache.read(|cache| cache.schedule_of(&tenant));
 
     let mut series = Vec::new();
     for stored in cache.read(|cache| stored_in(cache, &tenant, &new.status.region)) {
         let mut snapshot = Snapshot::clone(&stored);
         snapshot.status.phase = check_until(ctx, files, &stored, Depth::Size, deadline).await?;
-        if snapshot.status.trigger == trigger && snapshot.metadata.deletion_timestamp.is_none() {
+
+        let can_expire = retention_of(schedule.as_ref(), &snapshot).is_some();
+        if can_expire && snapshot.status.trigger == new.status.trigger {
             series.push(snapshot);
         }
     }
     series.reverse();
 
-    let retention = cache.read(|cache| {
-        let (_, settings) = cache.tenant(&tenant)?;
-        retention_of(settings, trigger)
-    });
-    let Some(retention) = retention else {
+    let Some(retention) = retention_of(schedule.as_ref(), new) else {
         return Ok(());
     };
     let newest = StoredCopy {

@@ -3,7 +3,7 @@
 //!
 //! - [`transfers`]: writes and deletes the files. `queue` shares the capacity for that among projects, and
 //!   `failure_budget` slows down a tenant cluster whose snapshots keep failing.
-//! - [`schedules`], [`retention`]: request the snapshots of `snapshots.auto`, and delete old ones.
+//! - [`schedules`], [`retention`]: request scheduled snapshots, and delete old ones.
 //! - `checks`: notices files that are lost or damaged.
 //! - [`restore`]: restores and clones tenant clusters, and imports backup files for that.
 //! - `files`, `records`, `cache`: access to the files, to the stored objects and to their cache.

@@ -7,7 +7,7 @@
 //! manual one. A snapshot is deleted only if the newest one of its trigger is unchanged, and only after a linearizable
 //! read has shown that no restore uses it.
 
-use crate::cache::SnapshotCache;
+use crate::cache::{SnapshotCache, TenantSchedule};
 use crate::records::require_no_tenant;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
@@ -16,7 +16,7 @@ use hanse_api::fleet::uptime::Expiry;
 use hanse_api::services::Snapshot;
 use hanse_api::services::retention::{Retention, StoredCopy};
 use hanse_api::services::snapshot::{SnapshotPhase, SnapshotTrigger};
-use hanse_api::services::snapshot_rules::{SnapshotSettings, has_file, is_restorable, is_used_by, owner_of};
+use hanse_api::services::snapshot_rules::{has_file, is_restorable, is_used_by, owner_of};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::limits::project_limits;
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of, uptime};
@@ -69,7 +69,7 @@ impl Reconciler for SnapshotRetention {
             return Plan::converged();
         }
 
-        let Some((tenant, settings)) = cache.tenant(key) else {
+        let Some((tenant, _)) = cache.tenant(key) else {
             return plan_orphans(cache, &snapshots, now);
         };
         let mut plan = follow_tenant(&tenant.object, &snapshots);
@@ -77,6 +77,8 @@ impl Reconciler for SnapshotRetention {
             return plan;
         }
 
+        let schedule = cache.schedule_of(key);
+        let retention_for = |snapshot: &Snapshot| retention_of(schedule.as_ref(), snapshot);
         for trigger in [
             SnapshotTrigger::Schedule,
             SnapshotTrigger::Restore,
@@ -86,8 +88,8 @@ impl Reconciler for SnapshotRetention {
             stored.retain(|cached| cached.object.status.trigger == trigger);
             let mut failed = stored.clone();
 
-            stored.retain(|cached| has_file(&cached.object));
-            if let Some(retention) = retention_of(settings, trigger) {
+            stored.retain(|cached| has_file(&cached.object) && retention_for(&cached.object).is_some());
+            if let Some(retention) = stored.first().and_then(|cached| retention_for(&cached.object)) {
                 let copies = Vec::from_iter(stored.iter().map(|cached| as_copy(&cached.object)));
                 plan = plan_deletions(plan, cache, &stored, retention.expired(&copies, |_, _| true));
             }
@@ -154,10 +156,15 @@ fn plan_deletions(
     plan
 }
 
-/// Returns the retention of a tenant cluster's snapshots with `trigger`, or `None` if they are all kept.
-pub(crate) fn retention_of(settings: &SnapshotSettings, trigger: SnapshotTrigger) -> Option<Retention> {
-    match trigger {
-        SnapshotTrigger::Schedule => settings.schedule.as_ref().map(|(_, retention)| *retention),
+/// Returns the retention of a snapshot whose tenant cluster follows `schedule`, or `None` if it is kept. It is the same
+/// for all snapshots with one trigger that have any.
+pub(crate) fn retention_of(schedule: Option<&TenantSchedule>, snapshot: &Snapshot) -> Option<Retention> {
+    match snapshot.status.trigger {
+        SnapshotTrigger::Schedule => {
+            // Removing a schedule must not hand its snapshots to a retention that its author did not choose.
+            let schedule = schedule.filter(|schedule| !schedule.is_default || snapshot.status.default_schedule)?;
+            Some(schedule.retention)
+        }
         SnapshotTrigger::Restore => Some(SAFETY_RETENTION),
         SnapshotTrigger::Manual => None,
     }

@@ -1,12 +1,16 @@
-//! The `snapshot_schedules` controller: requests the snapshots of `snapshots.auto`, and reports how they end.
+//! The `snapshot_schedules` controller: requests the snapshots of `snapshots.auto` or of the default schedule, and
+//! reports how they end.
 //!
 //! **Flow.** The tenant's status holds the next time. When it has passed, one commit creates the snapshot and advances
 //! the time. The result of the snapshot becomes the condition `ScheduledSnapshots`.
 //!
 //! **Guarantees.** Each time yields at most one snapshot, also across coordinators. Times that were missed, or that
 //! pass while the tenant cluster is starting or being restored, yield one snapshot afterwards.
+//!
+//! **The default schedule** begins with a snapshot once a tenant cluster is [`DEFAULT_MIN_AGE`] old. It skips the times
+//! at which the tenant cluster has slept since its last scheduled snapshot.
 
-use crate::cache::SnapshotCache;
+use crate::cache::{SnapshotCache, TenantSchedule};
 use async_trait::async_trait;
 use hanse_api::access::limits::quota::PROJECT_SNAPSHOTS;
 use hanse_api::meta::Condition;
@@ -21,6 +25,10 @@ use hanse_controller::{
     CachedObject, ObjectRef, Plan, PlannedStep, Reconciler, StepCtx, StepError, StepOutcome, key_of,
 };
 use hanse_state::objects::Op;
+use std::time::Duration;
+
+/// Age from which a tenant cluster follows the default schedule. One that exists only for a test run costs nothing.
+pub const DEFAULT_MIN_AGE: Duration = Duration::from_secs(15 * 60);
 
 /// Reconciler of snapshot schedules. Its keys are tenant keys.
 #[derive(Debug)]
@@ -34,6 +42,7 @@ pub struct Step {
     pub(crate) is_due: bool,
     /// Age of the series, for the snapshot that is due.
     pub(crate) series_age_seconds: u64,
+    pub(crate) is_default: bool,
     bucket: Option<ProjectBucket>,
     snapshots_in_project: u64,
 }
@@ -60,14 +69,22 @@ impl Reconciler for Schedules {
         let Some((cached, settings)) = cache.tenant(key) else {
             return Plan::converged();
         };
-        let is_unused = settings.schedule.is_none() && condition(&cached.object).is_none();
-        if is_unused || cached.object.metadata.deletion_timestamp.is_some() {
+        let schedule = cache.schedule_of(key);
+        let meta = &cached.object.metadata;
+        let has_begun = condition(&cached.object).is_some();
+        if (schedule.is_none() && !has_begun) || meta.deletion_timestamp.is_some() {
             return Plan::converged();
+        }
+
+        let is_default = schedule.as_ref().is_some_and(|schedule| schedule.is_default);
+        let default_begins = meta.creation_timestamp.unwrap_or_default().plus(DEFAULT_MIN_AGE);
+        if is_default && !has_begun && now < default_begins {
+            return Plan::requeue(default_begins);
         }
 
         let mut tenant = cached.object.as_ref().clone();
         let mut is_due = false;
-        match (&settings.schedule, unsupported_reason(&tenant)) {
+        match (&schedule, unsupported_reason(&tenant)) {
             (None, _) => {
                 tenant.status.snapshots = None;
                 tenant.status.conditions.unset(CONDITION_SCHEDULED_SNAPSHOTS);
@@ -81,9 +98,12 @@ impl Reconciler for Schedules {
                     &format!("no snapshots are taken: {reason}"),
                 );
             }
-            (Some((schedule, _)), None) => {
-                observe(&mut tenant, &cache.snapshots_of(key), now);
-                is_due = advance(&mut tenant, schedule, now);
+            (Some(schedule), None) => {
+                let snapshots = cache.snapshots_of(key);
+                observe(&mut tenant, &snapshots, now);
+
+                let is_needless = is_default && has_slept_since_snapshot(&tenant, &snapshots);
+                is_due = advance(&mut tenant, schedule, now) && !is_needless;
             }
         }
 
@@ -92,12 +112,13 @@ impl Reconciler for Schedules {
             return Plan::converged().with_requeue(next.filter(|next| *next > now));
         }
 
-        let age_under = |(schedule, _): &(Schedule, _)| series_age_seconds(&cache.snapshots_of(key), schedule, now);
+        let age_under = |schedule: &TenantSchedule| series_age_seconds(&cache.snapshots_of(key), &schedule.times, now);
         let step = Step {
             tenant,
             revision: cached.revision,
             is_due,
-            series_age_seconds: settings.schedule.as_ref().map_or(0, age_under),
+            series_age_seconds: schedule.as_ref().map_or(0, age_under),
+            is_default,
             bucket: settings.bucket.clone(),
             snapshots_in_project: cache.snapshots.of_namespace(&key.namespace).count() as u64,
         };
@@ -128,6 +149,7 @@ impl Reconciler for Schedules {
                     ctx.rng.uuid(),
                 );
                 snapshot.status.series_age_seconds = step.series_age_seconds;
+                snapshot.status.default_schedule = step.is_default;
                 ops.push(Op::put(key_of(&snapshot), &snapshot, None)?);
                 tenant.status.snapshots.get_or_insert_default().active = snapshot.metadata.name;
             } else {
@@ -216,6 +238,18 @@ fn observe(tenant: &mut VirtualClusterInstance, snapshots: &[&CachedObject<Snaps
     }
 }
 
+/// Returns true if the tenant cluster sleeps, and a scheduled snapshot already has its state.
+fn has_slept_since_snapshot(tenant: &VirtualClusterInstance, snapshots: &[&CachedObject<Snapshot>]) -> bool {
+    let Some(since) = tenant.status.sleep.sleeping_since else {
+        return false;
+    };
+
+    snapshots.iter().any(|cached| {
+        let status = &cached.object.status;
+        is_restorable(&cached.object) && status.trigger == SnapshotTrigger::Schedule && status.taken_at > Some(since)
+    })
+}
+
 /// Returns the age that the series of scheduled snapshots has at `now`.
 fn series_age_seconds(snapshots: &[&CachedObject<Snapshot>], schedule: &Schedule, now: Timestamp) -> u64 {
     let mut all = snapshots.iter().map(|cached| cached.object.as_ref());
@@ -230,13 +264,19 @@ fn series_age_seconds(snapshots: &[&CachedObject<Snapshot>], schedule: &Schedule
 }
 
 /// Sets the next time. Returns true if a snapshot is to be requested now.
-fn advance(tenant: &mut VirtualClusterInstance, schedule: &Schedule, now: Timestamp) -> bool {
+fn advance(tenant: &mut VirtualClusterInstance, followed: &TenantSchedule, now: Timestamp) -> bool {
+    let schedule = &followed.times;
     let is_blocked = blocker(tenant).is_some();
     let text = schedule.to_string();
     let state = tenant.status.snapshots.get_or_insert_default();
     if state.schedule != text {
+        let begins_default = followed.is_default && state.schedule.is_empty();
         state.schedule = text;
-        state.next_time = schedule.next_after(now);
+        state.next_time = if begins_default {
+            Some(now)
+        } else {
+            schedule.next_after(now)
+        };
     }
     // A time that was set while a clock was ahead would suspend the schedule.
     if state.next_time > schedule.next_after(now.plus(MAX_CLOCK_SKEW)) {

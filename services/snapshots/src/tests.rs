@@ -1,11 +1,12 @@
 //! Tests of `snapshots.auto`, and of the plans for schedules and retention.
 
 use crate::retention::Step;
-use crate::schedules::condition;
+use crate::schedules::{DEFAULT_MIN_AGE, condition};
 use crate::{Schedules, SnapshotCache, SnapshotRetention};
 use hanse_api::Timestamp;
+use hanse_api::fleet::backup_schedule::BACKUP_SCHEDULE_NAME;
 use hanse_api::fleet::uptime::UPTIME_NAME;
-use hanse_api::kinds::{KindName, SNAPSHOTS, UPTIMES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{BACKUP_SCHEDULES, KindName, SNAPSHOTS, UPTIMES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::Definition;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_controller::{Cache, Delta, ObjectRef, Reconciler, SharedCache};
@@ -42,6 +43,14 @@ impl Fixture {
         self.cache.apply(&Delta::put(kind, key, object.to_string(), 1));
     }
 
+    /// Sets the installation's schedule.
+    fn set_defaults(&mut self, spec: Value) {
+        let key = ObjectRef::cluster_scoped(BACKUP_SCHEDULE_NAME);
+        let object = json!({ "spec": spec });
+        self.cache
+            .apply(&Delta::put(BACKUP_SCHEDULES, key, object.to_string(), 1));
+    }
+
     /// Adds the snapshot `sN` of day N.
     fn snapshot(&mut self, number: i64, trigger: &str, phase: &str) {
         self.snapshot_of_age(number, trigger, phase, number.unsigned_abs() * 86_400);
@@ -54,6 +63,7 @@ impl Fixture {
             "status": {
                 "phase": phase, "trigger": trigger, "takenAt": day(number), "sequence": number,
                 "seriesAgeSeconds": series_age_seconds, "uptimeSeconds": number * 86_400,
+                "defaultSchedule": self.tenant["spec"]["template"].is_null(),
             },
         });
         self.put(SNAPSHOTS, &format!("s{number}"), &object);
@@ -159,6 +169,44 @@ fn schedule_catches_up_once_and_reports_each_result() {
     assert_eq!(fixture.schedule(9), None);
     fixture.tenant["spec"] = json!({});
     assert_eq!(fixture.schedule(9), Some((false, String::new())));
+}
+
+#[test]
+fn default_schedule_spares_new_sleeping_and_unwilling_tenants() {
+    let mut fixture = Fixture::new();
+    fixture.tenant["spec"] = json!({});
+    fixture.tenant["metadata"]["creationTimestamp"] = json!(day(0));
+    assert_eq!(fixture.schedule(1), None);
+
+    fixture.set_defaults(json!({}));
+    let key = fixture.store_tenant();
+    let early = Schedules.plan(&fixture.cache, &key, day(0));
+    assert!(early.steps.is_empty() && early.requeue_at == Some(day(0).plus(DEFAULT_MIN_AGE)));
+    assert!(Schedules.plan(&fixture.cache, &key, day(1)).steps[0].step.is_default);
+    fixture.take_scheduled(1);
+
+    fixture.tenant["status"]["sleep"] = json!({ "sleepingSince": day(2) });
+    fixture.take_scheduled(3);
+    assert_eq!(fixture.schedule(5), Some((false, "Scheduled".into())));
+    fixture.tenant["status"]["sleep"] = json!({});
+    fixture.take_scheduled(7);
+
+    fixture.tenant["spec"]["template"] = json!(definition("enabled: false"));
+    assert_eq!(fixture.schedule(9), Some((false, String::new())));
+    fixture.tenant["spec"] = json!({});
+    fixture.set_defaults(json!({ "snapshotHours": 0 }));
+    assert_eq!(fixture.schedule(9), None);
+}
+
+#[test]
+fn default_retention_keeps_the_snapshots_of_a_removed_schedule() {
+    let mut fixture = Fixture::new();
+    fixture.set_defaults(json!({ "snapshotDays": 1 }));
+    (1..=3).for_each(|n| fixture.snapshot(n, "Schedule", "Completed"));
+
+    fixture.tenant["spec"] = json!({});
+    (4..=6).for_each(|n| fixture.snapshot(n, "Schedule", "Completed"));
+    assert_eq!(fixture.retention(6), ["s4"]);
 }
 
 #[test]

@@ -24,13 +24,14 @@ const STORAGE_TYPE: &str = "auto.storage.type";
 pub(super) fn read(values: &mut Reader) -> SnapshotSettings {
     let section = values.take("snapshots").unwrap_or_default();
     let mut section = values.nested("snapshots", section);
-    if section.boolean("auto.enabled") == Some(false) {
-        section.reject::<()>("auto.enabled", "remove the schedule instead, to turn snapshots off");
-    }
     let settings = SnapshotSettings {
+        is_disabled: section.boolean("auto.enabled") == Some(false),
         schedule: schedule(&mut section),
         bucket: bucket(&mut section),
     };
+    if settings.is_disabled && settings.schedule.is_some() {
+        section.reject::<()>("auto.enabled", "remove the schedule too, to turn snapshots off");
+    }
 
     if section.errors.is_empty() {
         report_remaining(&mut section);

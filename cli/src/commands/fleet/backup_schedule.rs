@@ -8,15 +8,17 @@ use hanse_api::fleet::backup_schedule::{BACKUP_SCHEDULE_NAME, BackupSchedule, Ba
 use hanse_api::kinds::BACKUP_SCHEDULES;
 use hanse_local::error::Result;
 
-const NOT_SCHEDULED: &str = "backups are not scheduled; to start them, run `hanse backup schedule @daily`\n";
+const NOT_SCHEDULED: &str =
+    "backups and default snapshots are not scheduled; to start them, run `hanse backup schedule @daily`\n";
 
 /// Options of `backup schedule`.
 #[derive(Debug, Args)]
 pub(crate) struct ScheduleArgs {
     #[command(flatten)]
     changes: Changes,
-    /// Stop taking backups, and keep the existing ones
+    /// Stop taking backups and default snapshots, and keep the existing ones
     #[arg(long, conflicts_with_all = ["cron", "timezone", "retention_days", "max_backups"])]
+    #[arg(conflicts_with_all = ["snapshot_hours", "snapshot_days"])]
     off: bool,
     #[command(flatten)]
     confirm: ConfirmArgs,
@@ -38,6 +40,12 @@ struct Changes {
     /// Number of backups above which they are thinned out within that period [initially: 100]
     #[arg(long, value_name = "NUMBER")]
     max_backups: Option<u32>,
+    /// Hours between the snapshots of tenant clusters without a schedule of their own, or 0 for none [initially: 24]
+    #[arg(long, value_name = "HOURS")]
+    snapshot_hours: Option<u32>,
+    /// Number of days that those snapshots cover [initially: 7]
+    #[arg(long, value_name = "DAYS")]
+    snapshot_days: Option<u32>,
 }
 
 impl Changes {
@@ -47,6 +55,8 @@ impl Changes {
             timezone: self.timezone.as_ref().unwrap_or(&spec.timezone).clone(),
             retention_days: self.retention_days.unwrap_or(spec.retention_days),
             max_backups: self.max_backups.unwrap_or(spec.max_backups),
+            snapshot_hours: self.snapshot_hours.unwrap_or(spec.snapshot_hours),
+            snapshot_days: self.snapshot_days.unwrap_or(spec.snapshot_days),
         }
     }
 }
@@ -77,8 +87,9 @@ async fn change(app: &App, args: &ScheduleArgs) -> Result<()> {
     };
 
     let new = args.changes.applied_to(&old.spec);
-    if new.retention_days < old.spec.retention_days || new.max_backups < old.spec.max_backups {
-        let warning = "after the next backup, those that the new retention does not keep are deleted";
+    let keeps_fewer_backups = new.retention_days < old.spec.retention_days || new.max_backups < old.spec.max_backups;
+    if keeps_fewer_backups || new.snapshot_days < old.spec.snapshot_days {
+        let warning = "the backups and snapshots that the new retention does not keep are deleted";
         args.confirm
             .ask(app, warning, "backup schedule", BACKUP_SCHEDULE_NAME)?;
     }
@@ -88,8 +99,12 @@ async fn change(app: &App, args: &ScheduleArgs) -> Result<()> {
 }
 
 fn describe(spec: &BackupScheduleSpec) -> String {
+    let snapshots = match spec.snapshot_hours {
+        0 => "none by default".to_owned(),
+        hours => format!("every {hours} h for {} days, by default", spec.snapshot_days),
+    };
     format!(
-        "Schedule:  {} ({})\nRetention: {} days, in at most {} backups\n",
+        "Schedule:  {} ({})\nRetention: {} days, in at most {} backups\nSnapshots: {snapshots}\n",
         spec.schedule, spec.timezone, spec.retention_days, spec.max_backups
     )
 }

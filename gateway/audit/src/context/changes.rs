@@ -41,7 +41,10 @@ const PUBLIC_FIELDS: [(KindName, &str); 11] = [
         PLACEMENT_POLICIES,
         "allowedRegions backingStore discardVolumes failback failover preferredRegions",
     ),
-    (BACKUP_SCHEDULES, "maxBackups retentionDays schedule timezone"),
+    (
+        BACKUP_SCHEDULES,
+        "maxBackups retentionDays schedule snapshotDays snapshotHours timezone",
+    ),
     (PRICE_LISTS, "controlPlaneHour cpuHour currency gpuHour memoryGiBHour"),
 ];
 

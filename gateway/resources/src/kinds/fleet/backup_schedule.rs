@@ -15,7 +15,8 @@ impl TypedKind for BackupSchedules {
 
     const INFO: KindInfo = KindInfo {
         description: "When the installation and its regional store groups are backed up, and for how long the backups \
-            are kept. Its name is `default`. Without it, no backups are taken or deleted.",
+            are kept. It also has the default schedule of snapshots. Its name is `default`, and a new installation \
+            starts with it. Without it, no backups or default snapshots are taken or deleted.",
         example: || {
             json!({
                 "metadata": { "name": BACKUP_SCHEDULE_NAME },
