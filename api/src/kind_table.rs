@@ -131,6 +131,10 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// The outcome of scheduled backups. Served only as part of `/diagnostics`.
     BACKUP_STATES: untyped() = internal("BackupState", "backupstates",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: false });
+    /// The storages of snapshots and backups, with their credentials. Served only as `/storage`, without those.
+    STORAGE_SETTINGS: server_written(fleet::storage::StorageSettingsObject) =
+        internal("StorageSettings", "storagesettings",
+        Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: true });
     /// How long the installation has run.
     UPTIMES: server_written(fleet::uptime::Uptime) = internal("Uptime", "uptimes",
         Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });

@@ -38,7 +38,6 @@ addresses: [$home_address]
 region: eu
 init: true
 image: {repository: localhost/hanse}
-storage: {url: /var/lib/hanse/storage}
 config: {gateway: {tenant_domain: tenants.hanse.test}}
 metrics: {tokenSecret: hanse-metrics}
 agent: {rbac: {clusterAccess: true, workloads: true}}

@@ -709,6 +709,35 @@ tests:
               runbook_url: docs/reference/alerts.md#hansebackupoverdue
   - interval: 1m
     input_series:
+      - series: 'hanse_storage_used_bytes{instance="a"}'
+        values: 81+0x61
+      - series: 'hanse_storage_used_bytes{instance="b"}'
+        values: 79+0x61
+      - series: 'hanse_storage_limit_bytes{instance="a"}'
+        values: 100+0x61
+      - series: 'hanse_storage_limit_bytes{instance="b"}'
+        values: 100+0x61
+      - series: 'hanse_storage_degraded{instance="a"}'
+        values: 1+0x61
+    alert_rule_test:
+      - {alertname: HanseStorageNearlyFull, eval_time: 29m, exp_alerts: []}
+      - alertname: HanseStorageNearlyFull
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: The built-in storage of a is nearly full.
+              runbook_url: docs/reference/alerts.md#hansestoragenearlyfull
+      - {alertname: HanseStorageDegraded, eval_time: 59m, exp_alerts: []}
+      - alertname: HanseStorageDegraded
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: Snapshots or backups in the built-in storage have lacked a copy for an hour.
+              runbook_url: docs/reference/alerts.md#hansestoragedegraded
+  - interval: 1m
+    input_series:
       - series: 'hanse_kubernetes_patch_rollout_tenants{version="1.36.9",state="failed"}'
         values: 1+0x20
       - series: 'hanse_kubernetes_patch_rollout_phase{version="1.36.9",phase="Paused"}'

@@ -350,6 +350,20 @@ groups:
         annotations:
           summary: "The scheduled backup of the installation is more than two hours late."
           runbook_url: docs/reference/alerts.md#hansebackupoverdue
+      - alert: HanseStorageNearlyFull
+        expr: hanse_storage_used_bytes > 0.8 * hanse_storage_limit_bytes
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The built-in storage of {{ $labels.instance }} is nearly full."
+          runbook_url: docs/reference/alerts.md#hansestoragenearlyfull
+      - alert: HanseStorageDegraded
+        expr: max(hanse_storage_degraded) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Snapshots or backups in the built-in storage have lacked a copy for an hour."
+          runbook_url: docs/reference/alerts.md#hansestoragedegraded
       - alert: HansePatchRolloutStopped
         expr: >-
           max by (version) (hanse_kubernetes_patch_rollout_tenants{state="failed"}) > 0

@@ -89,7 +89,7 @@ impl S3Server {
         format!("s3://hanse/{prefix}?endpoint=http://{}", self.address)
     }
 
-    /// Returns the content of a `storage.credentials_file`.
+    /// Returns the content of a file for `--credentials-file`.
     pub fn credentials() -> String {
         format!(
             "AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}\n",

@@ -5,6 +5,7 @@ use crate::keyring::KeyringService;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use hanse_api::fleet::storage::{StorageChange, StorageStatus};
 use hanse_api::nodes::join::NodeBinary;
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::host_name::TenantDomain;
@@ -63,6 +64,23 @@ pub trait Backups: Send + Sync + 'static {
     ///
     /// Returns an error if the tenant cluster cannot be restored now, or the file is not an intact backup of it.
     async fn import(&self, key: &ObjectKey, uid: &str, file: BackupStream) -> ApiResult<String>;
+}
+
+/// Reports and changes where snapshots and backups are kept.
+#[async_trait]
+pub trait StorageService: Send + Sync + 'static {
+    /// Returns the storages as this server knows them, without their credentials.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the settings cannot be read.
+    async fn status(&self) -> ApiResult<StorageStatus>;
+    /// Tests `change` from the servers, and commits it through `objects`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a server cannot use the new storage, or if that lacks files of the current one.
+    async fn change(&self, objects: &Objects, change: StorageChange) -> ApiResult<()>;
 }
 
 /// Limits and timeouts. The defaults suit production; tests lower some of them.
@@ -170,6 +188,8 @@ pub struct GatewayDeps {
     pub node_binaries: BTreeMap<String, NodeBinary>,
     /// Rotation of keys. Without it, `/keyring` is not served.
     pub keyring: Option<Arc<dyn KeyringService>>,
+    /// The storages. Without it, `/storage` is not served.
+    pub storage: Option<Arc<dyn StorageService>>,
     /// Peers that may state a client's address.
     pub trusted_proxies: TrustedProxies,
     /// Domain of the host names of tenant clusters, if the installation has one.

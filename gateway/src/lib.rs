@@ -52,7 +52,7 @@ mod state;
 mod web_ui;
 
 pub use client_address::{Network, TrustedProxies};
-pub use deps::{BackupScope, BackupStream, Backups, GatewayDeps, Limits, WebFiles};
+pub use deps::{BackupScope, BackupStream, Backups, GatewayDeps, Limits, StorageService, WebFiles};
 pub use error::GatewayError;
 pub use gateway::Gateway;
 pub use hanse_audit::policy::{AuditLevel, AuditPolicy, AuditResources, AuditRule, AuditStage, AuditTarget};

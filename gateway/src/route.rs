@@ -38,7 +38,7 @@ pub(crate) enum Route {
     AgentValues,
     /// The certificates of the installation's CAs.
     CaBundle,
-    /// A backup, for administrators.
+    /// A backup or the settings of its storage, for administrators.
     Backup,
     /// Key rotation, for administrators.
     Keyring,

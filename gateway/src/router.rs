@@ -5,7 +5,7 @@
 
 use crate::handlers::{
     agent_values, backup, ca_bundle, diagnostics, heartbeat, issuer, keyring, management, node_join, ops, region,
-    restore, session, ui,
+    restore, session, storage, ui,
 };
 use crate::middleware::{self, ApiError};
 use crate::proxy;
@@ -15,6 +15,7 @@ use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodRouter, any, get};
 use hanse_api::fleet::region::END_AUTONOMY_PATH;
+use hanse_api::fleet::storage::STORAGE_PATH;
 use hanse_apiserver::errors::{method_not_allowed, unknown_path};
 use hanse_oidc::issuer::IssuerEndpoint;
 use hanse_oidc::route::LoginRoute;
@@ -78,6 +79,7 @@ fn endpoints() -> Vec<Endpoint> {
         authenticated("/diagnostics", Fixed(Route::Diagnostics), any(diagnostics::serve)),
         authenticated("/backup", Fixed(Route::Backup), any(backup::serve)),
         authenticated("/restore", Fixed(Route::Restore), any(restore::serve)),
+        authenticated(STORAGE_PATH, Fixed(Route::Backup), any(storage::serve)),
         authenticated("/keyring", Fixed(Route::Keyring), any(keyring::serve)),
         authenticated("/ca-bundle", Fixed(Route::CaBundle), any(ca_bundle::serve)),
         authenticated(

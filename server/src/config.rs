@@ -6,10 +6,6 @@
 //!
 //! The doc comments of the fields are the text of `docs/reference/configuration.md`. `cargo xtask api-docs` updates it.
 
-mod storage;
-
-pub use storage::StorageSection;
-
 use hanse_base::config::{ConfigErrors, Validate};
 use hanse_consensus::Member;
 use hanse_crypto::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_SECONDS};
@@ -34,7 +30,7 @@ pub struct ServerConfig {
     pub id: u64,
     /// Region of this server. It must be a DNS label.
     pub region: String,
-    /// Directory for all of the server's data, including the Raft log and the store.
+    /// Directory for all of the server's data, including the Raft log, the store and the built-in storage.
     pub data_dir: PathBuf,
     /// Log output format.
     #[serde(default)]
@@ -73,14 +69,6 @@ pub struct ServerConfig {
     /// [Retention](docs/reference/retention.md#histories) of old revisions.
     #[serde(default)]
     pub history: HistorySection,
-    /// [Default storage](docs/guides/snapshots.md#set-up-the-storage) for snapshots, and the storage for scheduled
-    /// backups.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub storage: Option<StorageSection>,
-    /// [Storage inside this server's region](docs/guides/snapshots.md#storage-of-a-region), for the snapshots and
-    /// backups of regional store groups.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub regional_storage: Option<StorageSection>,
     /// [Destinations](docs/guides/networking.md#allowed-destinations) that URLs from project members may reach, such as
     /// webhooks and the buckets of projects.
     #[serde(default, skip_serializing_if = "OutboundConfig::is_empty")]
@@ -525,11 +513,6 @@ impl Validate for ServerConfig {
         self.validate_members(errors);
         self.validate_bootstrap(errors);
         self.validate_oidc(errors);
-        for (name, section) in [("storage", &self.storage), ("regional_storage", &self.regional_storage)] {
-            if let Some(section) = section {
-                section.validate(name, &self.data_dir, errors);
-            }
-        }
         for (key, message) in self.audit.validate() {
             errors.add(format!("audit.{key}"), message);
         }

@@ -1,7 +1,7 @@
 //! Reads key and certificate files at startup, and locks and checks the data directory.
 
 use crate::error::ServerError;
-use hanse_api::fleet::diagnostics::facts::MIN_FREE_SPACE;
+use hanse_api::fleet::diagnostics::facts::{DiskSpace, MIN_FREE_SPACE};
 use hanse_base::format::{self, MARKER_FILE};
 use hanse_consensus::Disk;
 use hanse_os::fs::{FileMode, write_atomic};
@@ -185,8 +185,16 @@ impl Disk for DataDisk {
 /// Returns an error if the file system cannot be queried.
 pub fn free_space(path: &Path) -> Result<u64, ServerError> {
     let map_error = |error| file_error("the data directory", path, format!("cannot be examined: {error}"));
-    let stat = rustix::fs::statvfs(path).map_err(map_error)?;
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    Ok(disk_space(path).map_err(map_error)?.free_bytes)
+}
+
+/// Measures the disk that stores `path`.
+pub(crate) fn disk_space(path: &Path) -> io::Result<DiskSpace> {
+    let stat = rustix::fs::statvfs(path)?;
+    Ok(DiskSpace {
+        free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
+        total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
+    })
 }
 
 /// Verifies that the disk has enough free space to start.

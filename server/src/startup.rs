@@ -8,7 +8,7 @@ use crate::backup::missing_data;
 use crate::backup::online::LiveBackups;
 use crate::backup::refill::GroupBackups;
 use crate::backup::scheduled::ScheduledBackups;
-use crate::backup::storage::{self, ServerStorage};
+use crate::backup::storage::{ServerStorage, StorageParts};
 use crate::compaction;
 use crate::config::ServerConfig;
 use crate::diagnostics::health;
@@ -34,7 +34,6 @@ use crate::signals;
 use crate::status::{self, LiveStatus};
 use crate::stores::{Directory, RoutedKeySpaces, Router, TenantEtcd};
 use hanse_api::fleet::ServerSpec;
-use hanse_api::fleet::diagnostics::facts::DIRECTORY_SETTING;
 use hanse_api::kinds;
 use hanse_base::clock::{SharedClock, SystemClock};
 use hanse_base::rng::{SharedRng, SystemRng};
@@ -44,7 +43,7 @@ use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, flow_control
 use hanse_controller::Manager;
 use hanse_crypto::pki::{cert_expiry, cert_key_sha256, load_certs, load_key};
 use hanse_etcd::ListenerTls;
-use hanse_gateway::{ConfirmationFile, Gateway, GatewayDeps, WebFiles};
+use hanse_gateway::{ConfirmationFile, Gateway, GatewayDeps, StorageService, WebFiles};
 use hanse_net::http_client::Guard;
 use hanse_nodes::BuildProvider;
 use hanse_os::systemd;
@@ -55,6 +54,7 @@ use hanse_state::engine::{LogWriter, SharedEngine, WriterOptions};
 use hanse_state::objects::Objects;
 use hanse_state::sealed::SealedStore;
 use hanse_state::{KeySpaces, PerGroup, Registries, Store};
+use hanse_storage::built_in::MeasureDisk;
 use hanse_telemetry::logging;
 use hanse_telemetry::metrics::{self, Registry};
 use hanse_tunnel::AgentHub;
@@ -324,6 +324,7 @@ struct GatewayParts {
     backups: Arc<LiveBackups>,
     keyring: Arc<KeyRotation>,
     offers: Arc<Offers>,
+    storage: Arc<dyn StorageService>,
     engine: SharedEngine,
 }
 
@@ -359,7 +360,9 @@ impl<'a> Startup<'a> {
         let (credentials, signer) = credentials_and_signer(self.secrets)?;
         self.open_admin_etcd().await?;
         crate::metrics::export_engine(self.metrics, Arc::clone(&engine));
-        let (backups, storage) = self.start_backups(Arc::clone(&engine)).await?;
+        let data_dir = self.config.data_dir.clone();
+        let measure_disk = Arc::new(move || files::disk_space(&data_dir));
+        let (backups, storage) = self.start_backups(Arc::clone(&engine), measure_disk).await;
         let handlers = self.tunnel_handlers()?;
         let hub = self.start_hub(credentials, Arc::clone(&handlers))?;
         self.spawn_registry_sync(&hub);
@@ -368,8 +371,9 @@ impl<'a> Startup<'a> {
             hub: Arc::clone(&hub) as _,
             signer: Arc::clone(&signer),
             backups: Arc::clone(&backups),
-            keyring: self.report_status(&hub, &storage)?,
+            keyring: self.report_status(&hub)?,
             offers: self.start_repairs(&engine, &storage),
+            storage: Arc::clone(&storage.admin) as _,
             engine,
         })?;
 
@@ -387,7 +391,7 @@ impl<'a> Startup<'a> {
             crate::metrics::export_survival(self.metrics.clone(), self.node.clone(), gateway, Arc::clone(self.clock));
         spawn_until_shutdown(self.context, "survival metrics", survival);
         crate::metrics::start(self.config, self.node, self.metrics, self.clock, self.supervisor).await?;
-        self.spawn_bootstrap();
+        self.spawn_bootstrap(seed(self.config, &self.secrets.cert_pem));
         tokio::select! {
             outcome = wait_for_shutdown(self.config, self.context) => outcome,
             never = self.run_regional_controllers(&shared, regions.hosts(), &handlers.regional) => match never {},
@@ -412,6 +416,7 @@ impl<'a> Startup<'a> {
             ca_sha256: fingerprint(&self.secrets.ca_pem)?,
             ca: Arc::clone(&self.secrets.ca),
             keyring: Some(parts.keyring),
+            storage: Some(parts.storage),
             agent_values: self.config.gateway.agent_values.clone(),
             node_binaries: self.config.gateway.node_binaries.clone(),
             outbound: self.context.outbound.clone(),
@@ -450,7 +455,7 @@ impl<'a> Startup<'a> {
 
     /// Reports this server's agents and shared settings to its peers, and exports the expiry of certificates.
     /// Returns the service that rotates keys, which depends on these reports.
-    fn report_status(&self, hub: &Arc<Hub>, storage: &ServerStorage) -> Result<Arc<KeyRotation>, ServerError> {
+    fn report_status(&self, hub: &Arc<Hub>) -> Result<Arc<KeyRotation>, ServerError> {
         let rotation = self.start_key_rotation();
         let checks = self
             .secrets
@@ -459,10 +464,7 @@ impl<'a> Startup<'a> {
             .watch_key_service(self.metrics.clone(), Arc::clone(self.clock));
         spawn_until_shutdown(self.context, "key service", checks);
 
-        let mut digests = shared_settings::digests(&shared_settings::extract(self.config)?);
-        if let Some(id) = &storage.directory_id {
-            digests.insert(DIRECTORY_SETTING.into(), id.clone());
-        }
+        let digests = shared_settings::digests(&shared_settings::extract(self.config)?);
         let (health, sampler) = health::sampler(self.config, self.metrics.clone(), Arc::clone(self.clock));
         spawn_until_shutdown(self.context, "health sampler", sampler);
         status::report_extra(
@@ -600,7 +602,11 @@ impl<'a> Startup<'a> {
     }
 
     /// Creates the backup and restore service, opens the storage, and starts scheduled backups.
-    async fn start_backups(&self, engine: SharedEngine) -> Result<(Arc<LiveBackups>, ServerStorage), ServerError> {
+    async fn start_backups(
+        &self,
+        engine: SharedEngine,
+        measure_disk: MeasureDisk,
+    ) -> (Arc<LiveBackups>, ServerStorage) {
         let backups = Arc::new(LiveBackups::new(
             self.node,
             engine,
@@ -616,7 +622,16 @@ impl<'a> Startup<'a> {
             rng: Arc::clone(self.rng),
             supervisor: self.supervisor.clone(),
         };
-        let storage = storage::start(self.config, &self.context.outbound, deps).await?;
+        let parts = StorageParts {
+            config: self.config,
+            node: self.node,
+            objects: self.objects.clone(),
+            guard: self.context.outbound.clone(),
+            measure_disk,
+            deps,
+        };
+        let storage = Box::pin(ServerStorage::start(parts)).await;
+        spawn_until_shutdown(self.context, "storage", storage.clone().run(self.metrics.clone()));
 
         // It has no author, because these statuses are not audited.
         let objects = Objects::new(Arc::clone(self.objects.store()));
@@ -634,7 +649,7 @@ impl<'a> Startup<'a> {
             clock: Arc::clone(self.clock),
         };
         spawn_until_shutdown(self.context, "scheduled backups", scheduled.run(self.metrics.clone()));
-        Ok((backups, storage))
+        (backups, storage)
     }
 
     /// Creates the tenants' etcd service, which enforces their compute quotas, and registers the store's metrics.
@@ -759,11 +774,10 @@ impl<'a> Startup<'a> {
 
     /// Bootstraps or joins the cluster and creates the initial objects. This runs in the background, so the other
     /// components can already report that they are not ready.
-    fn spawn_bootstrap(&self) {
+    fn spawn_bootstrap(&self, seed: Seed) {
         self.spawn_membership_tasks();
         compaction::spawn(self.config.history, self.node, self.clock, self.supervisor);
 
-        let seed = seed(self.config, &self.secrets.cert_pem);
         let node = self.node.clone();
         let objects = self.objects.clone();
         let joins = !founding::may_bootstrap(self.config);
@@ -843,6 +857,7 @@ fn seed(config: &ServerConfig, cert_pem: &str) -> Seed {
             ..ServerSpec::default()
         },
         kubernetes_versions: config.bootstrap.kubernetes_versions,
+        backup_schedule: true,
         admin: admin.map(|(id, hash)| AdminSeed {
             user: ADMIN_USER.to_owned(),
             key_id: id.clone(),

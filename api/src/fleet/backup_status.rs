@@ -2,10 +2,14 @@
 //!
 //! The status is a copy of what the storage has. A server reads the storage again before it takes a backup.
 
+use super::storage::BUILT_IN;
 use crate::meta::Object;
 use crate::services::retention::{MAX_CLOCK_SKEW, Schedule};
 use crate::{Condition, Conditions, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
 
 /// Type of the condition that is true if the latest attempt succeeded.
 const BACKED_UP: &str = "BackedUp";
@@ -13,6 +17,8 @@ const BACKED_UP: &str = "BackedUp";
 pub const INCOMPLETE: &str = "Incomplete";
 /// Reason of that condition if a backup was stored, but expired ones could not be deleted.
 pub const RETENTION_FAILED: &str = "RetentionFailed";
+/// Interval at which the newest complete backup is read to its end.
+pub const VERIFY_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// Maximum number of backups in the status.
 const MAX_LISTED_BACKUPS: usize = 1000;
 
@@ -64,11 +70,47 @@ impl Backup {
     }
 }
 
+/// Where a backup is kept.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BackupLocation {
+    /// URL of the external storage that has it. Empty for the built-in storage.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub url: String,
+    /// In the built-in storage, the responding servers that have it, each with its region.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub servers: BTreeMap<String, String>,
+}
+
+impl BackupLocation {
+    /// Returns true if the backup is in an external storage.
+    pub const fn is_external(&self) -> bool {
+        !self.url.is_empty()
+    }
+
+    /// Returns true if the backup survives the loss of any one server.
+    pub fn is_redundant(&self) -> bool {
+        self.is_external() || self.servers.len() > 1
+    }
+}
+
+impl fmt::Display for BackupLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = Vec::from_iter(self.servers.keys().map(String::as_str));
+        match names.as_slice() {
+            _ if self.is_external() => write!(f, "in {}", self.url),
+            [] => f.write_str("spread over several servers"),
+            [name] => write!(f, "only on server {name}"),
+            _ => write!(f, "on the servers {}", names.join(", ")),
+        }
+    }
+}
+
 /// Where and when backups are taken.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BackupSettings {
-    /// The directory or bucket.
+    /// The directory or bucket, or [`BUILT_IN`].
     pub url: String,
     /// The cron expression.
     pub schedule: String,
@@ -88,6 +130,10 @@ pub struct BackupStatus {
     pub next_time: Timestamp,
     /// The newest complete backup.
     pub latest: Option<Backup>,
+    /// Where that backup is kept. `None` if that is unknown.
+    pub location: Option<BackupLocation>,
+    /// Time at which that backup was last read to its end.
+    pub verified_at: Option<Timestamp>,
     /// The backups that the storage had at the latest attempt, oldest first.
     pub backups: Vec<Backup>,
     /// The condition `BackedUp`.
@@ -128,6 +174,18 @@ impl BackupStatus {
         self.next_time <= now || self.newest().is_some_and(is_in_future)
     }
 
+    /// Returns true if the newest complete backup should be read to its end again.
+    pub fn needs_verification(&self, now: Timestamp) -> bool {
+        let is_recent = |time: Timestamp| now.since(time) < VERIFY_INTERVAL;
+        self.latest.is_some() && !self.verified_at.is_some_and(is_recent)
+    }
+
+    /// Returns true if an external storage has been set since the newest complete backup was taken.
+    pub fn awaits_external_copy(&self) -> bool {
+        let is_built_in = self.location.as_ref().is_some_and(|location| !location.is_external());
+        is_built_in && self.settings.url != BUILT_IN
+    }
+
     /// Records the settings of an attempt. The backups in another storage no longer count.
     pub fn configure(&mut self, settings: BackupSettings, now: Timestamp) {
         if self.settings.url != settings.url {
@@ -138,7 +196,12 @@ impl BackupStatus {
 
     /// Records the `backups` that the storage has, oldest first, and derives the next time from them.
     pub fn observe(&mut self, mut backups: Vec<Backup>, schedule: &Schedule, now: Timestamp) {
-        self.latest = backups.iter().rfind(|backup| backup.is_complete()).cloned();
+        let latest = backups.iter().rfind(|backup| backup.is_complete()).cloned();
+        if self.latest != latest {
+            self.latest = latest;
+            self.location = None;
+            self.verified_at = None;
+        }
 
         let newest = backups.iter().rfind(|backup| backup.problem.is_none());
         let scheduled = newest.and_then(|newest| schedule.next_after(newest.time));
@@ -208,6 +271,20 @@ mod tests {
             assert_eq!(status.next_time, minute(60));
             assert!(status.failure().is_none());
         }
+    }
+
+    #[test]
+    fn verification_counts_for_one_backup_and_a_limited_time() {
+        assert!(!observed(Vec::new(), minute(1)).needs_verification(minute(1)));
+
+        let mut status = observed(vec![backup(1)], minute(1));
+        status.verified_at = Some(minute(1));
+        assert!(!status.needs_verification(minute(360)));
+        assert!(status.needs_verification(minute(361)));
+
+        let hourly = Schedule::parse("0 * * * *", None).unwrap();
+        status.observe(vec![backup(1), backup(2)], &hourly, minute(2));
+        assert!(status.needs_verification(minute(2)));
     }
 
     #[test]

@@ -20,6 +20,7 @@ pub mod requests;
 pub mod residency;
 pub mod server;
 pub mod server_list;
+pub mod storage;
 pub mod store_choice;
 pub mod store_group;
 pub mod store_repair;

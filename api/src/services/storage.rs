@@ -22,9 +22,6 @@ pub struct StoredFile {
     pub sha256: String,
     /// The file's key, encrypted with the installation's key and bound to the path, size and checksum.
     pub sealed_key: String,
-    /// Identifies the directory that the file was written to. It is empty for a bucket.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub directory_id: String,
 }
 
 /// An object storage API.

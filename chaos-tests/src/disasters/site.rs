@@ -16,7 +16,7 @@ use crate::joining_server::JoiningServer;
 use crate::runner::progress;
 
 /// The entries of a region's directory that do not belong to its server.
-const OTHER_ENTRIES: [&str; 5] = ["agent", "agent.toml", "log", "run", "storage"];
+const OTHER_ENTRIES: [&str; 4] = ["agent", "agent.toml", "log", "run"];
 /// The data directories of a server that has joined, and of one that `hanse up` has created.
 const DATA_DIRS: [&str; 2] = ["data", "server"];
 

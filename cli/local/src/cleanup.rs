@@ -70,7 +70,7 @@ pub(crate) fn names_in(path: &Path) -> Result<Vec<String>> {
 /// Returns an error if the file system reports one.
 pub fn remove_all(layout: &Layout) -> Result<()> {
     // Remove the plan last, so that an interrupted removal can be resumed.
-    for dir in ["nodes", "regions", "storage", "log", "pki"] {
+    for dir in ["nodes", "regions", "log", "pki"] {
         files::remove_dir(&layout.home().join(dir))?;
     }
 

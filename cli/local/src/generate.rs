@@ -244,10 +244,6 @@ fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str
         plan.load_balancer_source()
     ));
 
-    let regional = path(&layout.region(&region.name, "storage"));
-    text.push_str(&format!("\n[regional_storage]\nurl = {regional}\n"));
-    text.push_str(&format!("\n[storage]\nurl = {}\n", path(&layout.storage())));
-
     text.push_str(&format!(
         "\n[bootstrap]\nadmin_key_id = {}\nadmin_key_sha256 = {}\n",
         quote(ADMIN_KEY_ID),

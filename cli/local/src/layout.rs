@@ -273,11 +273,6 @@ impl Layout {
     pub fn regions(&self) -> PathBuf {
         self.home.join("regions")
     }
-
-    /// Returns the directory for snapshots and backups, which all servers share.
-    pub fn storage(&self) -> PathBuf {
-        self.home.join("storage")
-    }
 }
 
 #[cfg(test)]

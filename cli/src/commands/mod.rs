@@ -166,6 +166,9 @@ pub(crate) enum Command {
     #[command(subcommand)]
     #[cfg(feature = "server")]
     Backup(fleet::backup_command::BackupCommand),
+    /// Show or change where snapshots and scheduled backups are kept
+    #[command(subcommand)]
+    Storage(fleet::storage::StorageCommand),
     /// Say whether the installation is healthy, and show its regions (-o wide adds servers, Raft and agents)
     Status(OutputArgs),
     /// Check quorum, ports, certificates, clocks, disks and versions
@@ -301,6 +304,7 @@ fn run_command(app: &App, command: Command) -> Result<()> {
         Command::Audit(command) => block_on(access::audit::audit(app, &command)),
         #[cfg(feature = "server")]
         Command::Backup(command) => block_on(fleet::backup_command::run(app, &command)),
+        Command::Storage(command) => block_on(fleet::storage::run(app, &command)),
         Command::Status(args) => block_on(fleet::status::status(app, args.output)),
         Command::Doctor(args) => block_on(fleet::doctor::doctor(app, &args)),
         Command::SupportBundle(args) => block_on(fleet::support_bundle::support_bundle(app, &args)),

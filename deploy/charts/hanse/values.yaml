@@ -32,13 +32,6 @@ tls:
   # Secret of type kubernetes.io/tls with a public certificate for externalURL. Servers reload it when it changes.
   existingSecret: ""
 
-# Default storage for snapshots, and the storage for scheduled backups (docs/guides/snapshots.md).
-storage:
-  # A bucket, such as s3://BUCKET/PREFIX?region=eu-central-1.
-  url: ""
-  # Secret with the credentials file under the key "credentials". Without it, the pods use their cloud identity.
-  existingSecret: ""
-
 # Values of this region.
 
 # Makes the first server of this release create the installation. Pass it by hand, in one region. Do not keep it in a
@@ -59,11 +52,6 @@ region: ""
 # Required. One DNS name or IPv4 address per server, at which other regions reach it. The first belongs to the server
 # REGION-1, which has the pod and the Service RELEASE-0. Append an entry to add a server; do not change existing ones.
 addresses: []
-
-# Like storage, but inside this region, for the snapshots and backups of its regional store groups.
-regionalStorage:
-  url: ""
-  existingSecret: ""
 
 join:
   # The output of `hanse server token create`, for all servers of this release. Pass it with --set-file.

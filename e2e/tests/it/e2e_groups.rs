@@ -106,9 +106,10 @@ fn check_snapshot(site: &Installation) -> Result<()> {
     write(site, BANK, "lost")?;
     step(site, "snapshot restore bank first --yes")?;
     wait_for_restored_data(site, BANK)?;
-    // Snapshots are encrypted, so no search would find the marker in them.
-    ensure!(site.region_dir("eu").join("storage/snapshots").exists());
-    ensure!(!site.home().join("storage/snapshots").exists());
+
+    let path = site.management("get vcs first -o=jsonpath={.status.file.path}")?;
+    let has_copy = |region: &str| site.region_dir(region).join("server/storage").join(&path).exists();
+    ensure!(has_copy("us") || has_copy("ap"), "no copy is outside the region");
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 //! - `ops`: health probes, version and metrics.
 //! - `management`: the mount point of the management API.
 //! - `backup`, `restore`: store backups and tenant restores, for administrators.
+//! - `storage`: where snapshots and backups are kept, for administrators.
 //! - `agent_values`: default values for the agent chart.
 //! - `ca_bundle`: the certificates of the installation's CAs.
 //! - `node_join`: the `hanse` binary for machines that join, and their reports of failures.
@@ -26,4 +27,5 @@ pub(crate) mod ops;
 pub(crate) mod region;
 pub(crate) mod restore;
 pub(crate) mod session;
+pub(crate) mod storage;
 pub(crate) mod ui;

@@ -287,6 +287,7 @@ impl Fixture {
             public_names: Arc::new(|_| false),
             node_binaries: std::collections::BTreeMap::new(),
             keyring: None,
+            storage: None,
             ca_sha256: "c".repeat(64),
             ca: Arc::new(Ca::load(&ca.cert, &ca.key).unwrap()),
             trusted_proxies: hanse_gateway::TrustedProxies::default(),

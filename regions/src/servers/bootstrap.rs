@@ -3,12 +3,13 @@
 use hanse_api::Timestamp;
 use hanse_api::access::project::{AllowedCluster, AllowedTemplate};
 use hanse_api::access::{AccessKeySpec, GROUP_ADMINS, KeyBinding, ProjectSpec, ProjectStatus, UserSpec};
+use hanse_api::fleet::backup_schedule::{BACKUP_SCHEDULE_NAME, BackupScheduleSpec};
 use hanse_api::fleet::{
     ClusterSpec, ClusterStatus, EnrolmentTokenSpec, RegionSpec, RegionStatus, ServerSpec, ServerStatus,
 };
 use hanse_api::kinds::{
-    ACCESS_KEYS, BOOTSTRAP_KEYS, CLUSTERS, DELETED_PROJECTS, ENROLMENT_TOKENS, KUBERNETES_VERSIONS, KindName, PROJECTS,
-    REGIONS, SERVERS, USERS,
+    ACCESS_KEYS, BACKUP_SCHEDULES, BOOTSTRAP_KEYS, CLUSTERS, DELETED_PROJECTS, ENROLMENT_TOKENS, KUBERNETES_VERSIONS,
+    KindName, PROJECTS, REGIONS, SERVERS, USERS,
 };
 use hanse_api::meta::Object;
 use hanse_api::tenants::version_catalog::{INITIAL_VERSIONS, KubernetesVersionSpec, KubernetesVersionStatus};
@@ -36,6 +37,8 @@ pub struct Seed {
     pub clusters: Vec<ClusterSeed>,
     /// True if the catalog of Kubernetes versions starts with the supported ones.
     pub kubernetes_versions: bool,
+    /// True if the installation starts with the default schedule of backups and snapshots.
+    pub backup_schedule: bool,
 }
 
 /// The initial administrator and its access key.
@@ -93,6 +96,9 @@ pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed
     bootstrapper.ensure_default_project().await?;
     if seed.kubernetes_versions {
         bootstrapper.ensure_catalog().await?;
+    }
+    if seed.backup_schedule {
+        bootstrapper.ensure_backup_schedule().await?;
     }
     if let Some(admin) = &seed.admin {
         bootstrapper.ensure_admin(admin).await?;
@@ -158,6 +164,19 @@ impl Bootstrapper<'_> {
             .await?;
         }
         self.ensure::<(), ()>(BOOTSTRAP_KEYS, marker, |_, _| {}).await?;
+        Ok(())
+    }
+
+    /// Creates the default schedule. A marker object prevents a restart from undoing its deletion.
+    async fn ensure_backup_schedule(&self) -> Result<(), StepError> {
+        let marker = ObjectKey::new(&BOOTSTRAP_KEYS, "", BACKUP_SCHEDULES.plural);
+        if self.objects.get(&marker).await?.is_some() {
+            return Ok(());
+        }
+
+        self.ensure::<BackupScheduleSpec, ()>(BACKUP_SCHEDULES, BACKUP_SCHEDULE_NAME, |_, _| {})
+            .await?;
+        self.ensure::<(), ()>(BOOTSTRAP_KEYS, &marker.name, |_, _| {}).await?;
         Ok(())
     }
 
@@ -286,6 +305,7 @@ mod tests {
                 secret_sha256: "aa".into(),
             }),
             kubernetes_versions: true,
+            backup_schedule: true,
             clusters: vec![ClusterSeed {
                 name: "eu".into(),
                 region: "eu".into(),
@@ -346,6 +366,21 @@ mod tests {
             ("127.0.1.9:8444", 2)
         );
         assert_eq!(objects.store().revision(), revision + 1);
+    }
+
+    #[tokio::test]
+    async fn backups_that_were_switched_off_stay_off() {
+        let objects = objects();
+        let clock = ManualClock::new(START);
+        let rng = SeededRng::new(1);
+        let schedules = objects.api::<hanse_api::fleet::backup_schedule::BackupSchedule>();
+
+        bootstrap(&objects, &clock, &rng, &seed()).await.unwrap();
+        let schedule = schedules.get(BACKUP_SCHEDULE_NAME).await.unwrap();
+        objects.commit(vec![schedule.delete()]).await.unwrap();
+
+        bootstrap(&objects, &clock, &rng, &seed()).await.unwrap();
+        assert!(schedules.get_opt(BACKUP_SCHEDULE_NAME).await.unwrap().is_none());
     }
 
     #[tokio::test]

@@ -325,6 +325,7 @@ impl Simulation {
             },
             admin: None,
             kubernetes_versions: false,
+            backup_schedule: false,
             clusters: vec![ClusterSeed {
                 name: region.into(),
                 region: region.into(),

@@ -2,7 +2,7 @@
 //!
 //! - [`online`] takes a backup. [`restore`] creates a data directory from one.
 //! - `forward` fetches a backup from another server. `ownership` gives each restored key space one owner.
-//! - [`storage`] opens the directory or bucket for snapshots, to which `scheduled` also writes backups.
+//! - [`storage`] opens and maintains the storages for snapshots, to which `scheduled` also writes backups.
 //! - `closed` finds the tenant clusters whose key spaces are closed until they are restored, and `missing_data`
 //!   reports them. `refill` restores them from a scheduled backup, after the repair of their group.
 

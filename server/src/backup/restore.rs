@@ -3,6 +3,7 @@
 //! The store is built in a temporary directory, and moved into place once its hash matches the backup's. A failed or
 //! interrupted restore therefore leaves the data directory without data.
 
+use super::storage::BUILT_IN_DIR;
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::files::{self, LOCK_FILE};
@@ -125,7 +126,7 @@ fn check_empty(data_dir: &Path) -> Result<(), ServerError> {
             .file_name();
         // An interrupted restore may have left the marker, or its temporary file.
         let is_marker = Path::new(&name).file_stem().is_some_and(|stem| stem == MARKER_FILE);
-        if name != LOCK_FILE && name != STAGING_DIR && !is_marker {
+        if name != LOCK_FILE && name != STAGING_DIR && name != BUILT_IN_DIR && !is_marker {
             let reason = format!(
                 "holds data ({}): a backup is restored into an empty directory only; move it away first",
                 name.display()

@@ -6,12 +6,14 @@
 
 use super::closed;
 use super::online::LiveBackups;
+use super::storage::bound_region;
 use hanse_api::Timestamp;
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::backup_schedule::{BACKUP_SCHEDULE_NAME, BackupSchedule, BackupScheduleSpec};
 use hanse_api::fleet::backup_status::{
-    BackupSettings, BackupState, BackupStatus, Failure, LatestTenants, RETENTION_FAILED,
+    BackupLocation, BackupSettings, BackupState, BackupStatus, Failure, LatestTenants, RETENTION_FAILED,
 };
+use hanse_api::fleet::storage::BUILT_IN;
 use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::kinds::{BACKUP_STATES, RETAINED_STORES, TENANT_STORES};
 use hanse_api::services::retention::{Schedule, ScheduleError};
@@ -19,9 +21,10 @@ use hanse_base::backoff::Backoff;
 use hanse_base::clock::SharedClock;
 use hanse_base::supervisor::error_chain;
 use hanse_consensus::{GroupId, Node};
-use hanse_state::StoreError;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
-use hanse_storage::backups::{Catalog, Contents};
+use hanse_state::pb::command::Ownership;
+use hanse_state::{Store as _, StoreError};
+use hanse_storage::backups::{self, Catalog, Contents};
 use hanse_storage::{Storage, StorageError, Storages};
 use hanse_telemetry::metrics::{self, MetricFamily, Registry, gauge_value, with_label};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +36,8 @@ use tokio::sync::watch;
 const OBJECT_NAME: &str = "installation";
 /// Interval between reads of the schedule and the status from the local store.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// Interval between checks of which servers have the newest backup.
+const LOCATE_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval doubles with each failure.
 const BACKOFF: Backoff = Backoff::new(CHECK_INTERVAL, Duration::from_secs(900));
 /// Maximum number of tenants in [`LatestTenants`]. Other series keep their last copy of any further ones.
@@ -181,16 +186,22 @@ impl ScheduledBackups {
 
     async fn follow_schedule(&self) {
         let mut retries = BTreeMap::new();
+        let mut located_at = self.clock.mono();
         loop {
             self.clock.sleep(CHECK_INTERVAL).await;
-            if let Err(error) = self.reconcile_all(&mut retries).await {
+
+            let locates = self.clock.mono() >= located_at + LOCATE_INTERVAL;
+            if locates {
+                located_at = self.clock.mono();
+            }
+            if let Err(error) = self.reconcile_all(&mut retries, locates).await {
                 tracing::warn!(error = error_chain(&error), "cannot read the schedule of backups");
             }
         }
     }
 
-    /// Takes the backups that are due.
-    async fn reconcile_all(&self, retries: &mut BTreeMap<GroupId, Retry>) -> Result<(), ObjectError> {
+    /// Takes the backups that are due. If `locates` is true, it also checks where the newest ones are.
+    async fn reconcile_all(&self, retries: &mut BTreeMap<GroupId, Retry>, locates: bool) -> Result<(), ObjectError> {
         let Some(schedule) = read_schedule(&self.objects).await? else {
             retries.clear();
             return Ok(());
@@ -213,7 +224,7 @@ impl ScheduledBackups {
                 continue;
             }
 
-            let succeeded = Box::pin(self.reconcile(&schedule, series))
+            let succeeded = Box::pin(self.reconcile(&schedule, series, locates))
                 .await
                 .unwrap_or_else(|error| {
                     tracing::warn!(error = error_chain(&error), "cannot update the status of backups");
@@ -232,14 +243,23 @@ impl ScheduledBackups {
         Ok(())
     }
 
-    /// Updates the status from the storage if a backup may be due, and takes it if it is. Returns false if that failed.
-    async fn reconcile(&self, schedule: &BackupSchedule, series: &Series) -> Result<bool, ObjectError> {
+    /// Updates the status from the storage if it may be outdated, and takes a backup if one is due. Returns false if
+    /// that failed.
+    async fn reconcile(&self, schedule: &BackupSchedule, series: &Series, locates: bool) -> Result<bool, ObjectError> {
         let stored = self.objects.get_local(&series.key).await?;
         let mut state = series.state(stored.as_ref(), schedule);
 
         let storage = self.storage_of(series);
         let settings = settings(&schedule.spec, storage.as_ref().map_or("", Storage::url));
-        if state.status.settings == settings && !self.is_due(series, &state.status).await? {
+        let has_moved = match &storage {
+            Ok(storage) if locates && storage.url() == BUILT_IN => {
+                locate(storage, &state.status).await != state.status.location
+            }
+            _ => false,
+        };
+        let is_outdated =
+            has_moved || state.status.settings != settings || state.status.needs_verification(self.clock.wall());
+        if !is_outdated && !self.is_due(series, &state).await? {
             return Ok(true);
         }
 
@@ -272,17 +292,27 @@ impl ScheduledBackups {
         Ok(storage.for_store_group(&series.name))
     }
 
-    /// Returns true if the schedule requires a backup, or if a complete one can now follow an incomplete one.
-    async fn is_due(&self, series: &Series, status: &BackupStatus) -> Result<bool, ObjectError> {
+    /// Returns true if the schedule requires a backup, or if the newest one is worth replacing before that.
+    async fn is_due(&self, series: &Series, state: &BackupState) -> Result<bool, ObjectError> {
+        let status = &state.status;
         if status.is_due(self.clock.wall()) {
             return Ok(true);
         }
         if status.newest().is_none_or(|newest| newest.is_complete()) {
-            return Ok(false);
+            let lacks_first_tenant = state.spec.ids.is_empty() && self.has_tenant_data(series);
+            return Ok(lacks_first_tenant || status.awaits_external_copy());
         }
 
+        // A complete backup can follow an incomplete one.
         let key_spaces = closed::key_spaces(&self.node, &series.store_groups);
         Ok(closed::tenants(&self.objects, &key_spaces).await?.is_empty())
+    }
+
+    /// Returns true if a backup of `series` would certainly have a tenant.
+    fn has_tenant_data(&self, series: &Series) -> bool {
+        let stores = series.store_groups.iter().filter_map(|group| self.node.store(*group));
+        let mut spaces = stores.flat_map(|store| store.machine().tenants());
+        spaces.any(|(_, space)| space.ownership() == Ownership::Active && !space.restoring && space.live_keys > 0)
     }
 
     /// Reads the storage, takes a backup if one is due, and applies the retention. Records what is stored in `state`.
@@ -300,17 +330,43 @@ impl ScheduledBackups {
         rechecked.map_err(AttemptError::from)?;
         self.observe(&catalog, &schedule, state);
 
-        if !self.is_due(series, &state.status).await.map_err(AttemptError::from)? {
-            return Ok(());
+        // If the newest backup turns out to be damaged, another one becomes due.
+        if !self.is_due(series, state).await.map_err(AttemptError::from)? {
+            Box::pin(self.inspect(&storage, &mut catalog, &schedule, state)).await?;
         }
 
-        Box::pin(self.back_up(&schedule, series, &mut catalog)).await?;
+        let stored = if self.is_due(series, state).await.map_err(AttemptError::from)? {
+            Box::pin(self.back_up(&schedule, series, &mut catalog)).await
+        } else {
+            Ok(())
+        };
+
+        // Retention does not wait for a new backup, so that a shorter one makes space in a full storage.
         let pruned = Box::pin(self.prune(spec, series, &mut catalog)).await;
-        self.observe(&catalog, &schedule, state);
+        let inspected = Box::pin(self.inspect(&storage, &mut catalog, &schedule, state)).await;
+
+        stored.and(inspected)?;
         pruned.map_err(|error| Failure {
             reason: RETENTION_FAILED,
             message: format!("the latest backup succeeded, but old ones cannot be deleted: {error}"),
         })
+    }
+
+    /// Records the catalog, and whether its newest complete backup can be read and where it is.
+    async fn inspect(
+        &self,
+        storage: &Storage,
+        catalog: &mut Catalog,
+        schedule: &Schedule,
+        state: &mut BackupState,
+    ) -> Result<(), AttemptError> {
+        let verified = catalog.verify_latest().await;
+        self.observe(catalog, schedule, state);
+
+        let location = locate(storage, &state.status).await;
+        state.status.location = location;
+        state.status.verified_at = verified?.map(|_| self.clock.wall());
+        Ok(())
     }
 
     fn observe(&self, catalog: &Catalog, schedule: &Schedule, state: &mut BackupState) {
@@ -322,13 +378,18 @@ impl ScheduledBackups {
     async fn back_up(&self, schedule: &Schedule, series: &Series, catalog: &mut Catalog) -> Result<(), AttemptError> {
         let time = self.clock.wall();
         let uptime_seconds = hanse_controller::uptime::read(&self.objects).await?;
+
+        // A tenant may leave or arrive between either read and the view of the engine.
+        let bound_before = bound_region(&self.objects, &series.name).await?;
         let started = self.source.start_local(series.group).await?;
+        let bound_after = bound_region(&self.objects, &series.name).await?;
 
         let key_spaces = BTreeSet::from_iter(started.inventory.closed);
         let missing = closed::tenants(&self.objects, &key_spaces).await?;
         let contents = Contents {
             tenants: started.inventory.complete,
             missing: missing.iter().map(|tenant| closed::full_name(tenant)).collect(),
+            region: bound_after.or(bound_before),
         };
 
         let backup = catalog
@@ -398,6 +459,18 @@ impl ScheduledBackups {
                 Err(error) => tracing::debug!(%error, "cannot read the status of backups"),
             }
             self.clock.sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns where the newest complete backup is kept, or `None` if there is none or that is unknown.
+async fn locate(storage: &Storage, status: &BackupStatus) -> Option<BackupLocation> {
+    let name = &status.latest.as_ref()?.name;
+    match backups::locate(storage, name).await {
+        Ok(location) => Some(location),
+        Err(error) => {
+            tracing::warn!(name, %error, "cannot find the newest backup");
+            None
         }
     }
 }

@@ -1,99 +1,159 @@
-//! Opens the storage that `server.toml` configures.
+//! The storages for snapshots and scheduled backups (`docs/design/backups.md#storage-and-retention`).
+//!
+//! - `settings` reads and follows the replicated settings, and `admin` probes and commits their changes.
+//! - `peers` connects the built-in storage to the other servers, and `rules` tells it which copies each file needs.
+//! - `upkeep` runs its repairs, and exports its metrics.
 
-use crate::config::{ServerConfig, StorageSection};
+mod admin;
+mod peers;
+mod rules;
+mod settings;
+mod upkeep;
+
+pub(crate) use admin::StorageAdmin;
+pub(crate) use rules::bound_region;
+pub use settings::read_settings;
+
+use crate::config::ServerConfig;
 use crate::error::ServerError;
-use crate::files;
 use crate::keys::keyring::Keyring;
-use hanse_base::clock::{SharedClock, timeout};
+use hanse_api::fleet::storage::ExternalStorage;
+use hanse_base::clock::SharedClock;
 use hanse_base::rng::SystemRng;
 use hanse_base::supervisor::Supervisor;
+use hanse_consensus::Node;
 use hanse_net::http_client::Guard;
-use hanse_storage::{Credentials, Storage, StorageDeps, Storages};
+use hanse_state::objects::Objects;
+use hanse_storage::built_in::{BuiltIn, MeasureDisk};
+use hanse_storage::{Peer, Storage, StorageDeps, Storages};
+use hanse_telemetry::metrics::Registry;
+use peers::Members;
+use settings::Follower;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use upkeep::Upkeep;
 
-/// Time for which an unresponsive file system may delay the start of a server.
-const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Name of the directory of the built-in storage, within the data directory.
+pub const BUILT_IN_DIR: &str = "storage";
+
+/// What the storage of a running server needs.
+pub(crate) struct StorageParts<'a> {
+    pub(crate) config: &'a ServerConfig,
+    pub(crate) node: &'a Node,
+    /// The management group's registry, which seals its objects.
+    pub(crate) objects: Objects,
+    pub(crate) guard: Guard,
+    pub(crate) measure_disk: MeasureDisk,
+    pub(crate) deps: StorageDeps,
+}
 
 /// The storage of a running server.
+#[derive(Clone)]
 pub(crate) struct ServerStorage {
     pub(crate) storages: Storages,
-    /// ID of the storage directory, if there is one and it was accessible at startup.
-    pub(crate) directory_id: Option<String>,
+    pub(crate) admin: Arc<StorageAdmin>,
+    built_in: Arc<BuiltIn>,
+    members: Arc<Members>,
 }
 
-/// Opens the storage. Malformed settings are an error, but storage that is unavailable must not stop a server.
-pub(crate) async fn start(
-    config: &ServerConfig,
-    guard: &Guard,
-    deps: StorageDeps,
-) -> Result<ServerStorage, ServerError> {
-    let default = config
-        .storage
-        .as_ref()
-        .map(|section| open(section, deps.clone()))
-        .transpose()?;
+impl ServerStorage {
+    /// Opens the storages with the settings in this server's replica, so it needs no quorum.
+    pub(crate) async fn start(parts: StorageParts<'_>) -> Self {
+        let StorageParts { config, deps, .. } = parts;
+        let own = Peer {
+            name: config.name.clone(),
+            region: config.region.clone(),
+        };
+        let members = Arc::new(Members {
+            own: own.clone(),
+            node: parts.node.clone(),
+            objects: parts.objects,
+            clock: Arc::clone(&deps.clock),
+        });
 
-    let mut directory_id = None;
-    if let Some(storage) = &default {
-        let id = timeout(&*deps.clock, DIRECTORY_TIMEOUT, storage.directory_id()).await;
-        match id.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(id) => directory_id = Some(id).filter(|id| !id.is_empty()),
-            Err(error) => tracing::error!(url = storage.url(), %error, "cannot use the storage directory"),
+        let root = config.data_dir.join(BUILT_IN_DIR);
+        let built_in = BuiltIn::open(own, root, parts.measure_disk, Arc::clone(&members) as _, deps.clone()).await;
+        peers::serve_files(parts.node, &built_in);
+
+        let storages = Storages::new(Some(built_in.storage()), parts.guard, deps.clone());
+        storages.configure(None);
+
+        let admin = Arc::new(StorageAdmin {
+            members: Arc::clone(&members),
+            built_in: Arc::clone(&built_in),
+            data_dir: config.data_dir.clone(),
+            deps,
+        });
+        admin.serve_members();
+
+        let storage = Self {
+            storages,
+            admin,
+            built_in,
+            members,
+        };
+        storage.follower().apply().await;
+        storage
+    }
+
+    /// Follows the settings and repairs the built-in storage, until the future is dropped.
+    pub(crate) async fn run(self, registry: Registry) {
+        let upkeep = Upkeep {
+            built_in: &self.built_in,
+            members: &self.members,
+        };
+        tokio::join!(self.follower().run(), upkeep.run(&registry));
+    }
+
+    fn follower(&self) -> Follower<'_> {
+        Follower {
+            objects: &self.members.objects,
+            clock: &self.members.clock,
+            storages: &self.storages,
+            built_in: &self.built_in,
+            applied: None,
         }
     }
-
-    let mut storages = Storages::new(default, guard.clone(), deps.clone());
-    if let Some(section) = &config.regional_storage {
-        storages.set_regional(&config.region, open(section, deps)?);
-    }
-    Ok(ServerStorage { storages, directory_id })
 }
 
-/// Opens the storage with only a server's configuration and keys, for when the installation is lost. With
-/// `store_group`, it is the regional storage with the backups of that group.
+/// Opens a storage with only the configuration at `path` and its keys, for when the installation is lost.
+///
+/// `source` is an entry of the [settings](read_settings), or the directory of any server's built-in storage, or a copy
+/// of that. The default is the directory of the configured server. With `store_group`, the catalog is that group's.
 ///
 /// # Errors
 ///
-/// Returns an error if the configuration has no storage, or if it or one of its files is invalid.
-pub async fn open_offline(path: &Path, store_group: Option<&str>, clock: &SharedClock) -> Result<Storage, ServerError> {
+/// Returns an error if the configuration, its keys or `source` are invalid.
+pub async fn open_offline(
+    path: &Path,
+    source: Option<&ExternalStorage>,
+    store_group: Option<&str>,
+    clock: &SharedClock,
+) -> Result<Storage, ServerError> {
     let config: ServerConfig = hanse_base::config::load(path)?;
-
-    let (name, section) = match store_group {
-        Some(_) => ("regional_storage", &config.regional_storage),
-        None => ("storage", &config.storage),
-    };
-    let missing = || {
-        ServerError::Restore(format!(
-            "{} has no [{name}] section: add the one that the servers had",
-            path.display()
-        ))
-    };
-    let section = section.as_ref().ok_or_else(missing)?;
-
     let deps = StorageDeps {
         sealer: Keyring::load(&config.tls, clock).await?.sealer()?,
         clock: Arc::clone(clock),
         rng: SystemRng::shared(),
         supervisor: Supervisor::default(),
     };
-    let storage = open(section, deps)?;
+
+    let source = match source {
+        Some(source) => source.clone(),
+        None => directory(&config.data_dir.join(BUILT_IN_DIR))?,
+    };
+    let storage = Storage::open(&source, deps).map_err(|error| ServerError::component("the storage", error))?;
 
     Ok(match store_group {
-        Some(group) => Storage::for_store_group(storage, group),
+        Some(group) => storage.for_store_group(group),
         None => storage,
     })
 }
 
-fn open(section: &StorageSection, deps: StorageDeps) -> Result<Storage, ServerError> {
-    let invalid = |error| ServerError::component("loading the [storage] or [regional_storage] section", error);
-    let mut credentials = match &section.credentials_file {
-        Some(path) => Credentials::parse(&files::read_secret("storage.credentials_file", path)?).map_err(invalid)?,
-        None => Credentials::default(),
-    };
-    if let Some(path) = &section.ca_file {
-        credentials.ca = Some(files::read_public("storage.ca_file", path)?);
-    }
-    Storage::for_installation(&section.url, &credentials, deps).map_err(invalid)
+fn directory(path: &Path) -> Result<ExternalStorage, ServerError> {
+    let absolute = std::path::absolute(path).map_err(|error| ServerError::component("the storage", error))?;
+    Ok(ExternalStorage {
+        url: absolute.display().to_string(),
+        ..ExternalStorage::default()
+    })
 }

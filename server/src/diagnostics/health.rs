@@ -1,15 +1,15 @@
 //! Samples this server's [`Health`] from its metrics, so that status requests never wait for the disk.
 
 use crate::config::ServerConfig;
+use crate::files::disk_space;
 use hanse_api::Timestamp;
-use hanse_api::fleet::diagnostics::facts::{Certificate, DiskSpace, Health};
+use hanse_api::fleet::diagnostics::facts::{Certificate, Health};
 use hanse_api::fleet::server_list::authority;
 use hanse_base::backoff::Backoff;
 use hanse_base::clock::SharedClock;
 use hanse_telemetry::metrics::{MetricFamily, Registry};
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
-use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -49,16 +49,9 @@ pub(super) fn from_config(config: &ServerConfig) -> Health {
             std::env::consts::ARCH,
             std::thread::available_parallelism().map_or(0, usize::from)
         ),
-        disk: disk_space(&config.data_dir),
+        disk: disk_space(&config.data_dir).ok(),
         ..Health::default()
     }
-}
-
-fn disk_space(path: &Path) -> Option<DiskSpace> {
-    rustix::fs::statvfs(path).ok().map(|stat| DiskSpace {
-        free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
-        total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
-    })
 }
 
 /// Returns the latest health, and the endless task that updates it.
@@ -74,7 +67,7 @@ pub(crate) fn sampler(
         let mut history = VecDeque::new();
         for sample in 0.. {
             let families = registry.gather();
-            let disk = disk_space(&data_dir);
+            let disk = disk_space(&data_dir).ok();
 
             let buckets = sync_buckets(&families);
             let oldest = (history.len() >= WINDOW).then(|| history.pop_front()).flatten();

@@ -519,8 +519,7 @@ mod tests {
 
     #[test]
     fn joined_server_has_a_valid_config_with_all_shared_settings() {
-        let first = format!("{FIRST}\n[regional_storage]\nurl = \"s3://eu\"\n");
-        let first: ServerConfig = parse_text(&first, Path::new("first.toml")).unwrap();
+        let first: ServerConfig = parse_text(FIRST, Path::new("first.toml")).unwrap();
         let description = description();
         let member = |id: u64, name: &str| MemberConfig {
             id,
@@ -545,7 +544,7 @@ mod tests {
         assert_eq!((read.id, read.raft.election_ms), (4, 200));
         assert_eq!(read.raft.initial_cluster_state, InitialClusterState::Existing);
         assert_eq!(read.tunnel.listen.to_string(), "127.0.2.1:8445");
-        assert!(!read.gateway.password_logins && read.store.is_none() && read.regional_storage.is_none());
+        assert!(!read.gateway.password_logins && read.store.is_none());
         assert_eq!((&read.audit, &read.oidc), (&first.audit, &first.oidc));
         assert_eq!(shared_settings::extract(&read).unwrap(), assignment.settings);
         assert_eq!(assignment.files(), ["/s".into(), "/t".into()].into());

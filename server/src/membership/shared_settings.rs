@@ -15,7 +15,6 @@ const PER_SERVER: &[&str] = &[
     "name",
     "id",
     "region",
-    "regional_storage",
     "data_dir",
     "log_format",
     "tls",

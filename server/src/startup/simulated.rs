@@ -5,7 +5,7 @@
 
 use super::{
     GatewayParts, ProcessContext, Startup, WrapStore, credentials_and_signer, install, node_config, open_registry,
-    start_consensus,
+    seed, start_consensus,
 };
 use crate::config::ServerConfig;
 use crate::error::ServerError;
@@ -24,6 +24,7 @@ use hanse_gateway::Gateway;
 use hanse_net::http_client::Guard;
 use hanse_nodes::BuildProvider;
 use hanse_state::engine::SharedEngine;
+use hanse_storage::built_in::MeasureDisk;
 use hanse_telemetry::metrics::Registry;
 use hanse_tunnel::{AgentHub, ServerEvents};
 use std::convert::Infallible;
@@ -105,7 +106,8 @@ pub async fn run(
     report_status(&node, &hub, &context.clock, &rotation);
 
     let (_, signer) = credentials_and_signer(&secrets)?;
-    let (backups, storage) = startup.start_backups(Arc::clone(&engine)).await?;
+    let measure_disk: MeasureDisk = Arc::new(|| Ok(DISK));
+    let (backups, storage) = startup.start_backups(Arc::clone(&engine), measure_disk).await;
     let handlers = startup.tunnel_handlers()?;
     let gateway = startup.start_gateway(GatewayParts {
         hub: Arc::clone(&hub),
@@ -113,6 +115,7 @@ pub async fn run(
         backups: Arc::clone(&backups),
         keyring: rotation,
         offers: startup.start_repairs(&engine, &storage),
+        storage: Arc::clone(&storage.admin) as _,
         engine,
     })?;
 
@@ -120,7 +123,11 @@ pub async fn run(
     let files = crate::snapshots::files(&backups, &storage, &gateway, &config.region);
     let regions = startup.start_management_controllers(manager, &shared, files);
     install(&handlers, regions.clone(), gateway.clone());
-    startup.spawn_bootstrap();
+
+    // Every run would pay for the first backups. A history that needs them creates the schedule.
+    let mut seed = seed(config, &secrets.cert_pem);
+    seed.backup_schedule = false;
+    startup.spawn_bootstrap(seed);
 
     on_start(Endpoints {
         node: node.clone(),

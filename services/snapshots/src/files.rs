@@ -5,6 +5,7 @@ use async_trait::async_trait;
 use hanse_api::services::Snapshot;
 use hanse_api::status::ApiResult;
 use hanse_state::StoreError;
+use hanse_storage::paths::snapshot_folder;
 use hanse_storage::{ByteStream, Storage, Storages};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ pub struct Files {
 /// Returns the folder of a snapshot. Each attempt writes its own file there, so that a server that has lost its lease
 /// cannot overwrite the file of its successor.
 pub(crate) fn folder(snapshot: &Snapshot) -> String {
-    format!("snapshots/{}", snapshot.metadata.uid)
+    snapshot_folder(snapshot.namespace(), &snapshot.metadata.uid)
 }
 
 impl Files {

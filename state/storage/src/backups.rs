@@ -5,19 +5,18 @@
 //! bound to it.
 
 use crate::error::StorageError;
+use crate::paths::{TIME_FORMAT, parse_file_name};
 use crate::storage::{ByteStream, Storage};
 use futures::{StreamExt, TryStreamExt, stream};
 use hanse_api::Timestamp;
+use hanse_api::fleet::backup_status::BackupLocation;
 use hanse_api::services::retention::{Retention, Schedule, StoredCopy};
 use hanse_api::services::storage::StoredFile;
-use jiff::civil::DateTime;
-use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 pub use hanse_api::fleet::backup_status::Backup;
 
-const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// Number of manifests that are read at a time.
 const CONCURRENT_READS: usize = 8;
 /// Age from which a file without a manifest cannot belong to a backup in progress.
@@ -32,6 +31,8 @@ pub struct Contents {
     pub tenants: Vec<String>,
     /// The tenant clusters whose data it lacks, as `project/name`.
     pub missing: Vec<String>,
+    /// Region that it must never leave, because a project in it is bound to regions. Its name ends with that region.
+    pub region: Option<String>,
 }
 
 /// The sealed part of a manifest.
@@ -143,6 +144,23 @@ impl Catalog {
         found.map_or(&[], |entry| &entry.description.contents.tenants)
     }
 
+    /// Reads the newest complete backup to its end, unless that was done since the catalog was read. If it is damaged,
+    /// it gets a problem, and the one before it is read. Returns the backup that was intact, if any.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the storage fails.
+    pub async fn verify_latest(&mut self) -> Result<Option<Backup>, StorageError> {
+        // Each round verifies one more backup.
+        loop {
+            let name = match self.latest() {
+                Some(entry) if !entry.is_verified => entry.backup.name.clone(),
+                latest => return Ok(latest.map(|entry| entry.backup.clone())),
+            };
+            self.verify(&name).await?;
+        }
+    }
+
     fn latest(&self) -> Option<&Entry> {
         self.entries.iter().rfind(|entry| entry.backup.is_complete())
     }
@@ -167,7 +185,10 @@ impl Catalog {
     ) -> Result<Backup, StorageError> {
         let storage = &self.storage;
         let utc = jiff::Timestamp::from_millisecond(time.as_millis()).map_err(StorageError::interrupted)?;
-        let name = format!("{}-{}", utc.strftime(TIME_FORMAT), &storage.deps.rng.uuid()[..8]);
+        let mut name = format!("{}-{}", utc.strftime(TIME_FORMAT), &storage.deps.rng.uuid()[..8]);
+        if let Some(region) = &contents.region {
+            name = format!("{name}-{region}");
+        }
 
         // The name has only whole seconds.
         let time = Timestamp::from_millis(utc.as_second() * 1000);
@@ -312,6 +333,28 @@ pub async fn get(storage: &Storage, name: &str) -> Result<ByteStream, StorageErr
     storage.get(&file).await
 }
 
+/// Returns where a backup is kept now. A server counts if it responds, and has both the file and its manifest.
+///
+/// # Errors
+///
+/// Returns an error if the backup is missing or inaccessible.
+pub async fn locate(storage: &Storage, name: &str) -> Result<BackupLocation, StorageError> {
+    let mut holders = storage.holders(&data_path(storage, name)).await?;
+    if holders.is_empty() {
+        return Ok(BackupLocation {
+            url: storage.url().to_owned(),
+            ..BackupLocation::default()
+        });
+    }
+
+    let with_manifest = storage.holders(&manifest_path(storage, name)).await?;
+    holders.retain(|holder| with_manifest.contains(holder));
+    Ok(BackupLocation {
+        url: String::new(),
+        servers: holders.into_iter().map(|holder| (holder.name, holder.region)).collect(),
+    })
+}
+
 async fn delete_leftovers(storage: &Storage, now: Timestamp) -> Result<(), StorageError> {
     let files = storage.list(&storage.backup_folder).await?;
     for file in &files {
@@ -346,12 +389,4 @@ fn data_path(storage: &Storage, name: &str) -> String {
 
 fn manifest_path(storage: &Storage, name: &str) -> String {
     format!("{}/{name}.json", storage.backup_folder)
-}
-
-/// Returns the name and time of the backup that a file belongs to, and the file's extensions.
-fn parse_file_name(file: &str) -> Option<(&str, Timestamp, &str)> {
-    let (name, extensions) = file.split_once('.')?;
-    let time = DateTime::strptime(TIME_FORMAT, name.split_once('-')?.0).ok()?;
-    let millis = Offset::UTC.to_timestamp(time).ok()?.as_millisecond();
-    Some((name, Timestamp::from_millis(millis), extensions))
 }

@@ -1,6 +1,8 @@
 //! Files in a directory. `object_store` is not used here, because the files must be private to the server's user.
 
-use crate::backend::{Backend, CHUNK_BYTES, Chunks, MAX_LISTED_FILES, blocking, too_many_files};
+use crate::backend::{
+    Backend, CHUNK_BYTES, Chunks, FileSizes, MAX_LISTED_FILES, MAX_WALKED_FILES, blocking, too_many_files,
+};
 use crate::error::StorageError;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -27,13 +29,38 @@ const QUEUED_CHUNKS: usize = 16;
 
 pub(crate) struct Directory {
     pub(crate) root: PathBuf,
+    /// The ID that it must have. If this is empty, it need not even exist.
+    pub(crate) id: String,
     pub(crate) rng: SharedRng,
+}
+
+impl Directory {
+    /// Returns the location of `path`. Fails if the root is another directory than it should be, such as a bare mount
+    /// point, in which files would seem lost.
+    async fn locate(&self, path: &str) -> Result<PathBuf, StorageError> {
+        if !self.id.is_empty() {
+            let id_file = self.root.join(ID_FILE);
+            match blocking(move || Ok(read_id(&id_file)?)).await {
+                Ok(id) if id == self.id => {}
+                Ok(_) | Err(StorageError::NotFound) => return Err(StorageError::OtherDirectory),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(self.root.join(path))
+    }
+}
+
+/// Returns true if the file at `path` is being written, or was left by a crash.
+pub(crate) fn is_partial(path: &str) -> bool {
+    Path::new(path)
+        .extension()
+        .is_some_and(|extension| extension == PARTIAL)
 }
 
 #[async_trait]
 impl Backend for Directory {
     async fn write(&self, path: &str, mut content: Chunks<'_>) -> Result<(), StorageError> {
-        let path = self.root.join(path);
+        let path = self.locate(path).await?;
         let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
         let written = blocking(move || Ok(write_file(&path, receiver)?));
 
@@ -52,8 +79,8 @@ impl Backend for Directory {
         sent.and(written.await)
     }
 
-    async fn read(&self, path: &str) -> Result<(u64, Chunks<'static>), StorageError> {
-        let path = self.root.join(path);
+    async fn read(&self, path: &str, _sha256: Option<&str>) -> Result<(u64, Chunks<'static>), StorageError> {
+        let path = self.locate(path).await?;
         let file = blocking(move || {
             let file = File::open(path)?;
             let size = file.metadata()?.len();
@@ -71,14 +98,14 @@ impl Backend for Directory {
         Ok((size, chunks.boxed()))
     }
 
-    async fn size(&self, path: &str) -> Result<u64, StorageError> {
-        let path = self.root.join(path);
+    async fn size(&self, path: &str, _expected: Option<u64>) -> Result<u64, StorageError> {
+        let path = self.locate(path).await?;
         blocking(move || Ok(File::open(path)?.metadata()?.len())).await
     }
 
     async fn delete(&self, path: &str) -> Result<(), StorageError> {
         let folder = path.rsplit_once('/').map(|(folder, _)| self.root.join(folder));
-        let path = self.root.join(path);
+        let path = self.locate(path).await?;
         blocking(move || {
             ignore(ErrorKind::NotFound, fs::remove_file(path.with_added_extension(PARTIAL)))?;
             ignore(
@@ -96,17 +123,17 @@ impl Backend for Directory {
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, StorageError> {
-        let root = self.root.clone();
+        let dir = self.locate(folder).await?;
         let folder = folder.to_owned();
         blocking(move || {
-            let entries = match fs::read_dir(root.join(&folder)) {
+            let entries = match fs::read_dir(dir) {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
                 entries => entries?,
             };
             let mut names = Vec::new();
             for (count, entry) in entries.enumerate() {
                 if count == MAX_LISTED_FILES {
-                    return Err(too_many_files(&folder));
+                    return Err(too_many_files(&folder, MAX_LISTED_FILES));
                 }
                 let entry = entry?;
                 if entry.file_type()?.is_file() {
@@ -118,6 +145,12 @@ impl Backend for Directory {
         .await
     }
 
+    async fn walk(&self, folder: &str) -> Result<FileSizes, StorageError> {
+        let root = self.root.clone();
+        let start = self.locate(folder).await?;
+        blocking(move || walk_files(&root, start)).await
+    }
+
     async fn directory_id(&self) -> Result<String, StorageError> {
         let path = self.root.join(ID_FILE);
         let candidate = self.rng.uuid();
@@ -125,10 +158,46 @@ impl Backend for Directory {
             if !path.try_exists()? {
                 create_id(&path, &candidate)?;
             }
-            Ok(io::read_to_string(File::open(path)?.take(ID_BYTES))?)
+            Ok(read_id(&path)?)
         })
         .await
     }
+}
+
+/// Returns the files below `start`, by their paths within `root`. Those that are deleted meanwhile are left out.
+fn walk_files(root: &Path, start: PathBuf) -> Result<FileSizes, StorageError> {
+    let mut files = FileSizes::new();
+    let mut pending = vec![start];
+    while let Some(dir) = pending.pop() {
+        let entries = match fs::read_dir(&dir) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            entries => entries?,
+        };
+
+        for entry in entries {
+            let entry = entry?;
+            let metadata = match entry.metadata() {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                metadata => metadata?,
+            };
+
+            let path = entry.path();
+            if metadata.is_dir() {
+                pending.push(path);
+            } else if let Some(name) = path.strip_prefix(root).ok().and_then(Path::to_str) {
+                files.insert(name.to_owned(), metadata.len());
+            }
+        }
+
+        if files.len() > MAX_WALKED_FILES {
+            return Err(too_many_files("the directory", MAX_WALKED_FILES));
+        }
+    }
+    Ok(files)
+}
+
+fn read_id(path: &Path) -> io::Result<String> {
+    io::read_to_string(File::open(path)?.take(ID_BYTES))
 }
 
 /// Creates the ID file, unless another server does so first. Unlike a rename, a link never replaces a file.

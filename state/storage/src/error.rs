@@ -7,15 +7,9 @@ use std::io;
 /// Error from a storage operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
-    /// The installation has no default storage.
-    #[error("this installation has no default storage: ask an administrator to set storage.url in server.toml")]
+    /// This server does not know which storage to use.
+    #[error("the server cannot read the settings of the storage: ask an administrator to read its log")]
     NotConfigured,
-    /// This server has no storage for the data of this region.
-    #[error(
-        "the data must stay in region {0}, whose storage is not available: ask an administrator to set \
-         regional_storage.url in server.toml on each of its servers"
-    )]
-    NoRegionalStorage(String),
     /// The URL, the credentials or a path is malformed, or the bucket does not exist.
     #[error("invalid storage settings: {0}")]
     Invalid(String),
@@ -25,6 +19,12 @@ pub enum StorageError {
     /// The storage has no space left.
     #[error("the storage is full ({0}): free some space or raise its quota")]
     Full(String),
+    /// A server's part of the built-in storage has reached a limit.
+    #[error(
+        "the built-in storage is full ({0}): delete snapshots, or ask an administrator to run `hanse storage limit` or \
+         `hanse storage set`"
+    )]
+    BuiltInFull(String),
     /// The storage did not respond.
     #[error("cannot reach the storage: {0}")]
     Unreachable(String),
@@ -34,10 +34,10 @@ pub enum StorageError {
     /// The file does not exist.
     #[error("the file is missing from the storage: it was deleted, or the storage settings have changed")]
     NotFound,
-    /// The file was written to another directory than this server has.
+    /// This server has another directory at the storage's path than the one that was set.
     #[error(
-        "the file was written to another storage directory than this server has: mount the same file system at \
-         storage.url on every server, or use a bucket"
+        "the server does not have the storage directory that was set: ask an administrator to mount the same file \
+         system on every server"
     )]
     OtherDirectory,
     /// The file differs from the one that was written.
@@ -63,10 +63,10 @@ impl StorageError {
         match self {
             Self::Unreachable(_) | Self::Failed(_) | Self::Interrupted(_) => true,
             Self::NotConfigured
-            | Self::NoRegionalStorage(_)
             | Self::Invalid(_)
             | Self::Denied(_)
             | Self::Full(_)
+            | Self::BuiltInFull(_)
             | Self::NotFound
             | Self::OtherDirectory
             | Self::Damaged(_)
@@ -86,10 +86,10 @@ impl StorageError {
     /// Returns the reason for a condition.
     pub const fn reason(&self) -> &'static str {
         match self {
-            Self::NotConfigured | Self::NoRegionalStorage(_) => "StorageNotConfigured",
+            Self::NotConfigured => "StorageNotConfigured",
             Self::Invalid(_) => "InvalidStorage",
             Self::Denied(_) => "AccessDenied",
-            Self::Full(_) => "StorageFull",
+            Self::Full(_) | Self::BuiltInFull(_) => "StorageFull",
             Self::Unreachable(_) => "StorageUnreachable",
             Self::Failed(_) => "StorageFailed",
             Self::NotFound => "FileNotFound",
@@ -119,7 +119,7 @@ impl From<io::Error> for StorageError {
             Kind::NotFound => Self::NotFound,
             Kind::StorageFull | Kind::QuotaExceeded | Kind::FileTooLarge => Self::Full(error.to_string()),
             Kind::PermissionDenied | Kind::ReadOnlyFilesystem | Kind::NotADirectory | Kind::AlreadyExists => {
-                Self::Invalid(format!("the server cannot use the directory at storage.url: {error}"))
+                Self::Invalid(format!("the server cannot use the storage directory: {error}"))
             }
             _ => Self::Failed(error.to_string()),
         })

@@ -1,10 +1,12 @@
-//! Encryption, checksums and timeouts on top of a directory or a bucket.
+//! Encryption, checksums and timeouts on top of a directory, a bucket or the built-in storage.
 
-use crate::backend::{Backend, Chunks};
+use crate::backend::{Backend, Chunks, FileSizes, Peer, checked};
 use crate::bucket::{Bucket, Credentials, Owner};
-use crate::directory::Directory;
+use crate::directory::{Directory, is_partial};
 use crate::encryption::{decrypt, encrypt};
 use crate::error::StorageError;
+use crate::layers::Layers;
+use crate::paths::{BACKUPS, FOLDERS, STORE_GROUPS};
 use age::pq::Identity;
 use age::secrecy::ExposeSecret;
 use aws_lc_rs::digest::{Context, SHA256};
@@ -12,6 +14,7 @@ use bytes::Bytes;
 use data_encoding::{BASE64, HEXLOWER};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
+use hanse_api::fleet::storage::ExternalStorage;
 use hanse_api::services::storage::{StoredFile, is_valid_path};
 use hanse_base::BoxError;
 use hanse_base::clock::{SharedClock, timeout};
@@ -31,6 +34,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(150);
 /// Maximum size of a file that is read into memory. A manifest needs about 52 bytes for each tenant.
 const MAX_MANIFEST_BYTES: u64 = 4 << 20;
+/// Folder of the files that [`Storage::probe`] writes.
+const PROBES: &str = "probes";
 
 /// The plain content of a file.
 pub type ByteStream = BoxStream<'static, Result<Bytes, BoxError>>;
@@ -48,7 +53,7 @@ pub struct StorageDeps {
     pub supervisor: Supervisor,
 }
 
-/// A directory or a bucket with encrypted files. Cheap to clone.
+/// A place with encrypted files. Cheap to clone.
 #[derive(Clone)]
 pub struct Storage {
     url: String,
@@ -68,31 +73,60 @@ impl Storage {
     /// Returns this storage with the catalog of backups of the store group `name`, instead of the installation's.
     #[must_use]
     pub fn for_store_group(mut self, name: &str) -> Self {
-        self.backup_folder = format!("store-groups/{name}");
+        self.backup_folder = format!("{STORE_GROUPS}/{name}");
         self
     }
 
-    /// Opens the absolute path or bucket URL that an administrator has configured, without accessing it. If
-    /// `credentials` has no keys, the host's cloud identity is used.
+    pub(crate) fn new(url: &str, backend: Arc<dyn Backend>, deps: StorageDeps) -> Self {
+        Self {
+            url: url.to_owned(),
+            backend,
+            backup_folder: BACKUPS.to_owned(),
+            deps,
+        }
+    }
+
+    /// Opens the storage that an administrator has set, without accessing it. A copy of a server's built-in storage
+    /// can be opened as a directory.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the URL or the credentials are malformed.
+    pub fn open(external: &ExternalStorage, deps: StorageDeps) -> Result<Self, StorageError> {
+        if external.is_directory() {
+            return Ok(Self::in_directory(&external.url, &external.directory_id, deps));
+        }
+
+        let mut credentials = match external.credentials.as_str() {
+            "" => Credentials::default(),
+            text => Credentials::parse(text)?,
+        };
+        if !external.ca.is_empty() {
+            credentials.ca = Some(external.ca.clone());
+        }
+        Self::for_installation(&external.url, &credentials, deps)
+    }
+
+    /// Opens an absolute path or a bucket URL, without accessing it. If `credentials` has no keys, the host's cloud
+    /// identity is used.
     ///
     /// # Errors
     ///
     /// Returns an error if the URL or the credentials are malformed.
     pub fn for_installation(url: &str, credentials: &Credentials, deps: StorageDeps) -> Result<Self, StorageError> {
-        if !url.starts_with('/') {
-            return Self::in_bucket(url, credentials, Owner::Installation, deps);
+        if url.starts_with('/') {
+            return Ok(Self::in_directory(url, "", deps));
         }
-        let backend = Arc::new(Directory {
-            root: url.into(),
+        Self::in_bucket(url, credentials, Owner::Installation, deps)
+    }
+
+    fn in_directory(path: &str, id: &str, deps: StorageDeps) -> Self {
+        let directory = Directory {
+            root: path.into(),
+            id: id.to_owned(),
             rng: Arc::clone(&deps.rng),
-        });
-        let url = url.to_owned();
-        Ok(Self {
-            url,
-            backend,
-            backup_folder: "backups".into(),
-            deps,
-        })
+        };
+        Self::new(path, Arc::new(directory), deps)
     }
 
     pub(crate) fn in_bucket(
@@ -101,28 +135,61 @@ impl Storage {
         owner: Owner<'_>,
         deps: StorageDeps,
     ) -> Result<Self, StorageError> {
-        let backend = Arc::new(Bucket::new(url, credentials, owner, &deps.clock, &deps.supervisor)?);
-        let url = url.to_owned();
-        Ok(Self {
-            url,
-            backend,
-            backup_folder: "backups".into(),
-            deps,
-        })
+        let bucket = Bucket::new(url, credentials, owner, &deps.clock, &deps.supervisor)?;
+        Ok(Self::new(url, Arc::new(bucket), deps))
     }
 
-    /// Returns the directory's path or the bucket's URL. It contains no credentials.
+    /// Returns this storage, in which the files of `built_in` can also be read, listed and deleted.
+    pub(crate) fn on_top_of(mut self, built_in: &Self) -> Self {
+        self.backend = Arc::new(Layers {
+            external: Arc::clone(&self.backend),
+            built_in: Arc::clone(&built_in.backend),
+        });
+        self
+    }
+
+    /// Returns the directory's path, the bucket's URL or `built-in`. It contains no credentials.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Returns an ID that is equal on the servers that share a directory, and empty for a bucket.
+    /// Writes, reads, lists and deletes a file. Returns an ID that is equal on the servers that share a directory, and
+    /// empty for a bucket.
     ///
     /// # Errors
     ///
-    /// Returns an error if the directory cannot be read or created.
-    pub async fn directory_id(&self) -> Result<String, StorageError> {
-        self.limited(self.backend.directory_id()).await
+    /// Returns the first failure.
+    pub async fn probe(&self) -> Result<String, StorageError> {
+        let directory_id = self.limited(self.backend.directory_id()).await?;
+
+        // Servers probe at the same time, and a folder disappears with its last file.
+        let folder = format!("{PROBES}/{}", self.deps.rng.uuid());
+        let content: ByteStream = stream::iter([Ok(Bytes::from_static(b"probe"))]).boxed();
+        let file = self.put(&format!("{folder}/probe.age"), content).await?;
+
+        let verified = self.verify(&file).await;
+        let listed = self.list(&folder).await;
+        self.delete(&file).await?;
+        verified.and(listed).map(|_| directory_id)
+    }
+
+    /// Returns the files of all snapshots and backups.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the storage fails.
+    pub async fn files(&self) -> Result<FileSizes, StorageError> {
+        let mut files = FileSizes::new();
+        for folder in FOLDERS {
+            files.extend(self.limited(self.backend.walk(folder)).await?);
+        }
+        files.retain(|path, _| !is_partial(path));
+        Ok(files)
+    }
+
+    /// Returns the responding servers that have the file at `path`, or none if it is in an external storage.
+    pub(crate) async fn holders(&self, path: &str) -> Result<Vec<Peer>, StorageError> {
+        self.limited(self.backend.holders(checked(path)?)).await
     }
 
     /// Encrypts `content` with a new key, and stores it durably. The file can be read only with the result.
@@ -136,7 +203,6 @@ impl Storage {
     pub async fn put(&self, path: &str, content: ByteStream) -> Result<StoredFile, StorageError> {
         let mut file = StoredFile {
             path: checked(path)?.to_owned(),
-            directory_id: self.directory_id().await?,
             ..StoredFile::default()
         };
 
@@ -191,20 +257,16 @@ impl Storage {
     /// Returns an error if the key cannot be opened, or the file is inaccessible or has the wrong size.
     pub async fn check_size(&self, file: &StoredFile) -> Result<(), StorageError> {
         self.open_key(file)?;
-        let size = self.limited(self.backend.size(checked(&file.path)?)).await;
-        if matches!(size, Err(StorageError::NotFound)) {
-            self.check_directory(file).await?;
-        }
-        require_size(file, size?)
+        let size = self.backend.size(checked(&file.path)?, Some(file.size_bytes));
+        require_size(file, self.limited(size).await?)
     }
 
     /// Deletes a file, if it still exists.
     ///
     /// # Errors
     ///
-    /// Returns an error if the storage fails, or if the file is in another server's directory.
+    /// Returns an error if the storage fails.
     pub async fn delete(&self, file: &StoredFile) -> Result<(), StorageError> {
-        self.check_directory(file).await?;
         self.delete_path(&file.path).await
     }
 
@@ -273,7 +335,7 @@ impl Storage {
     /// Reads the reference and the description at `path`, and checks that this installation wrote them.
     pub(crate) async fn get_manifest<T: DeserializeOwned>(&self, path: &str) -> Result<(StoredFile, T), StorageError> {
         let invalid = || StorageError::Damaged("its manifest is invalid".into());
-        let (size, content) = self.limited(self.backend.read(checked(path)?)).await?;
+        let (size, content) = self.limited(self.backend.read(checked(path)?, None)).await?;
         if size > MAX_MANIFEST_BYTES {
             return Err(invalid());
         }
@@ -294,11 +356,8 @@ impl Storage {
 
     async fn read(&self, file: &StoredFile) -> Result<Chunks<'static>, StorageError> {
         let identity = self.open_key(file)?;
-        let opened = self.limited(self.backend.read(checked(&file.path)?)).await;
-        if matches!(opened, Err(StorageError::NotFound)) {
-            self.check_directory(file).await?;
-        }
-        let (size, chunks) = opened?;
+        let opened = self.backend.read(checked(&file.path)?, Some(file.sha256.as_str()));
+        let (size, chunks) = self.limited(opened).await?;
         require_size(file, size)?;
 
         let download = Download {
@@ -319,13 +378,6 @@ impl Storage {
             str::from_utf8(&key).ok()?.parse().ok()
         };
         open().ok_or(StorageError::WrongKey)
-    }
-
-    async fn check_directory(&self, file: &StoredFile) -> Result<(), StorageError> {
-        let own = self.directory_id().await?;
-        // An administrator may have copied the files between a directory and a bucket.
-        let matches = own.is_empty() || file.directory_id.is_empty() || own == file.directory_id;
-        matches.then_some(()).ok_or(StorageError::OtherDirectory)
     }
 
     async fn limited<T>(&self, operation: impl Future<Output = Result<T, StorageError>>) -> Result<T, StorageError> {
@@ -388,11 +440,6 @@ fn associated_data(file: &StoredFile) -> Vec<u8> {
 
 fn description_data(file: &StoredFile) -> Vec<u8> {
     [b"description\0".as_slice(), &associated_data(file)].concat()
-}
-
-fn checked(path: &str) -> Result<&str, StorageError> {
-    let invalid = || StorageError::Invalid(format!("{path:?} is not a valid file path"));
-    is_valid_path(path).then_some(path).ok_or_else(invalid)
 }
 
 fn too_slow() -> StorageError {

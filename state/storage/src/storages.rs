@@ -3,43 +3,66 @@
 use crate::bucket::{Credentials, Owner};
 use crate::error::StorageError;
 use crate::storage::{Storage, StorageDeps};
+use hanse_api::fleet::storage::StorageSettings;
 use hanse_net::http_client::Guard;
 use std::collections::BTreeMap;
+use tokio::sync::watch;
 
-/// Provides the installation's default storage, and opens the buckets of project members. Cheap to clone.
+/// The external storages by region. That of the installation has an empty name.
+type Opened = BTreeMap<String, Result<Storage, StorageError>>;
+
+/// Provides the storages of the installation and its regions, and opens the buckets of project members. Clones share
+/// their settings.
 #[derive(Clone)]
 pub struct Storages {
-    default: Option<Storage>,
-    regional: Option<(String, Storage)>,
+    built_in: Option<Storage>,
+    /// `None` while the settings are unknown.
+    external: watch::Sender<Option<Opened>>,
     guard: Guard,
     deps: StorageDeps,
 }
 
 impl Storages {
-    /// Creates the provider. `guard` restricts the buckets of project members.
-    pub const fn new(default: Option<Storage>, guard: Guard, deps: StorageDeps) -> Self {
+    /// Creates the provider, without external storages. `guard` restricts the buckets of project members.
+    pub fn new(built_in: Option<Storage>, guard: Guard, deps: StorageDeps) -> Self {
         Self {
-            default,
-            regional: None,
+            built_in,
+            external: watch::Sender::new(Some(Opened::new())),
             guard,
             deps,
         }
     }
 
-    /// Adds the storage of this server's region.
-    pub fn set_regional(&mut self, region: &str, storage: Storage) {
-        self.regional = Some((region.to_owned(), storage));
+    /// Opens the external storages of `settings`, without accessing them. With `None`, no storage is provided until
+    /// the next call, because a file that is looked for in the wrong one would count as lost.
+    pub fn configure(&self, settings: Option<&StorageSettings>) {
+        self.external.send_replace(settings.map(|settings| self.open(settings)));
     }
 
-    /// Returns the storage for the data that must stay in `region`.
+    fn open(&self, settings: &StorageSettings) -> Opened {
+        let mut opened = Opened::new();
+        for (region, external) in &settings.external {
+            let storage = Storage::open(external, self.deps.clone());
+            let storage = match &self.built_in {
+                Some(built_in) => storage.map(|storage| storage.on_top_of(built_in)),
+                None => storage,
+            };
+            opened.insert(region.clone(), storage);
+        }
+        opened
+    }
+
+    /// Returns the storage for the regional store groups of `region`. Any server can read the built-in one.
     ///
     /// # Errors
     ///
-    /// Returns an error if none is configured, or if this server is in another region.
+    /// Returns an error if the settings are unknown or malformed.
     pub fn regional_storage(&self, region: &str) -> Result<Storage, StorageError> {
-        match &self.regional {
-            Some((own, storage)) if own == region => Ok(storage.clone()),
-            _ => Err(StorageError::NoRegionalStorage(region.to_owned())),
+        let external = self.external.borrow();
+        let opened = external.as_ref().ok_or(StorageError::NotConfigured)?;
+        match opened.get(region) {
+            Some(storage) => storage.clone(),
+            None => self.built_in.clone().ok_or(StorageError::NotConfigured),
         }
     }
 
@@ -47,9 +70,9 @@ impl Storages {
     ///
     /// # Errors
     ///
-    /// Returns an error if none is configured.
+    /// Returns an error if the settings are unknown or malformed.
     pub fn default_storage(&self) -> Result<Storage, StorageError> {
-        self.default.clone().ok_or(StorageError::NotConfigured)
+        self.regional_storage("")
     }
 
     /// Opens a bucket that a project member has named, without accessing it. Its requests pass the outbound guard,

@@ -7,8 +7,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Name under which servers compare the ID of their storage directory, along with their shared settings.
-pub const DIRECTORY_SETTING: &str = "storage.url (the directory is not shared)";
 /// Free space below which a server refuses to start, because it could not even write its first snapshot.
 pub const MIN_FREE_SPACE: u64 = 256 << 20;
 

@@ -1,11 +1,9 @@
 //! The checks of `hanse doctor`, as functions of the collected facts. docs/guides/runbook.md lists their thresholds.
 
-use super::facts::{
-    AgentFacts, Check, DIRECTORY_SETTING, Health, InstallationFacts, MIN_FREE_SPACE, MoveFacts, Port, ServerFacts,
-};
+use super::facts::{AgentFacts, Check, Health, InstallationFacts, MIN_FREE_SPACE, MoveFacts, Port, ServerFacts};
 use crate::Timestamp;
 use crate::duration::age;
-use crate::fleet::backup_status::{BackupStatus, INCOMPLETE};
+use crate::fleet::backup_status::{BackupLocation, BackupStatus, INCOMPLETE};
 use crate::fleet::store_repair::repair_command;
 use crate::fleet::store_status::MigrationPhase;
 use crate::fleet::version_skew::Skew;
@@ -294,26 +292,22 @@ fn settings(server: &ServerFacts) -> Option<Finding> {
     server.differing_settings.first()?;
     let message = format!("differs from other servers in {}", server.differing_settings.join(", "));
     let remedy = "Use the same values on every server, and restart those that changed.";
-    let finding = Finding::new(Check::Configuration, &server.name, message).fail_if(
-        server.differing_settings.iter().any(|key| key == DIRECTORY_SETTING),
-        "Mount the same file system at storage.url on every server and restart them, or use a bucket.",
-    );
-    Some(finding.warn(remedy))
+    Some(Finding::new(Check::Configuration, &server.name, message).warn(remedy))
 }
 
 /// Checks the scheduled backups of a regional store `group`, or else of the installation.
 fn backups(group: Option<&str>, status: &BackupStatus, now: Timestamp) -> Finding {
     let subject = group.map_or(INSTALLATION.to_owned(), |name| format!("store group {name}"));
     let taken_by = group.map_or("the management group", |_| subject.as_str());
-    let storage = group.map_or("[storage]".to_owned(), |name| {
-        format!("the [regional_storage] of {name}")
-    });
     let flag = group.map(|name| format!(" --store-group {name}")).unwrap_or_default();
 
     let mut message = match &status.latest {
         Some(latest) => format!("the newest complete backup is {} old", age(now.since(latest.time))),
         None => "there is no complete backup".to_owned(),
     };
+    if let Some(location) = &status.location {
+        message = format!("{message}, and is kept {location}");
+    }
     if let Some(failure) = status.failure() {
         message = format!("{message}; {}", failure.message);
     }
@@ -325,7 +319,7 @@ fn backups(group: Option<&str>, status: &BackupStatus, now: Timestamp) -> Findin
         )
         .fail_if(
             status.failure().is_some(),
-            &format!("Repair {storage}. See \"Storage errors\" in docs/guides/snapshots.md."),
+            "Repair the storage that `hanse storage get` shows. See \"Errors\" in docs/guides/storage.md.",
         )
         .fail_if(
             now.since(status.next_time) > MAX_BACKUP_DELAY,
@@ -334,6 +328,11 @@ fn backups(group: Option<&str>, status: &BackupStatus, now: Timestamp) -> Findin
         .warn_if(
             status.latest.is_none(),
             &format!("Wait for the first backup, which the leader of {taken_by} takes."),
+        )
+        .warn_if(
+            !status.location.as_ref().is_some_and(BackupLocation::is_redundant),
+            "The backup may be lost with one server. Start or add a server that may have a copy (see `hanse storage \
+             get`), or choose a bucket with `hanse storage set`.",
         )
 }
 

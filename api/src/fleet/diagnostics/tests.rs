@@ -34,6 +34,10 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
     let down = json!({"name": "b", "voter": true, "raft": {"error": "refused"}});
     let first = healthy()["servers"][0].take();
     let day = |date: &str| json!(format!("{date}T00:00:00Z"));
+    let backup_on = |servers: Value| {
+        let latest = json!({"name": "one", "time": day("1970-01-01"), "sizeBytes": 1});
+        json!({"local": {"latest": latest, "location": {"servers": servers}, "nextTime": day("2999-01-01")}})
+    };
     for (path, value, expected) in [
         ("/observer", json!("b"), ""),
         ("/servers", json!([first]), "quorum Warning"),
@@ -46,6 +50,8 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
         ("/cutOffGroups", json!({"local": day("1970-01-01")}), "quorum Failed"),
         ("/lacksBackups", json!(true), "backups Warning"),
         ("/groupBackups", json!({"local": {}}), "backups Warning"),
+        ("/groupBackups", backup_on(json!({"a": "eu"})), "backups Warning"),
+        ("/groupBackups", backup_on(json!({"a": "eu", "b": "eu"})), ""),
         ("/restoreCommands", json!({"local": "restore it"}), "backups Failed"),
         ("voter", json!(false), "quorum Warning"),
         ("groups/management/appliedIndex", json!(1), "quorum Warning"),

@@ -88,8 +88,6 @@ fn config(host: usize) -> Result<ServerConfig> {
             "gateway": format!("https://{name}:8443"), "raft": member(host).address, "tunnel": format!("{name}:8445"),
         })
     });
-    // The path is the same in every run, and leads to the run's own directory.
-    let storage = |directory: &str| json!({ "url": format!("/proc/self/cwd/{directory}") });
 
     let mut raft = json!({ "listen": format!("0.0.0.0:{PORT}") });
     if fleet(|fleet| fleet.has_rare_heartbeats) {
@@ -108,8 +106,6 @@ fn config(host: usize) -> Result<ServerConfig> {
         "tunnel": { "listen": "0.0.0.0:8445" },
         "member": Vec::from_iter(members),
         "bootstrap": { "admin_key_id": OPERATOR, "admin_key_sha256": sha256_hex(OPERATOR_SECRET.as_bytes()) },
-        "storage": storage("storage"),
-        "regional_storage": storage(&format!("storage-{name}")),
     }))?)
 }
 

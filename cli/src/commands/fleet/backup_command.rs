@@ -5,15 +5,18 @@ use super::backup::{
 };
 use super::backup_schedule::{ScheduleArgs, schedule};
 use super::restore::{RestoreArgs, restore};
+use super::storage::AccessArgs;
 use crate::app::App;
 use crate::flags::{self, OutputArgs};
 use crate::output::Format;
 use crate::output::progress::{Step, age, format_mib};
 use crate::output::table::Table;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use futures::StreamExt as _;
 use hanse_api::fleet::diagnostics::facts::InstallationFacts;
+use hanse_api::fleet::storage::BUILT_IN;
 use hanse_local::error::{Error, Result};
+use hanse_local::files;
 use hanse_server::backup::storage::open_offline;
 use hanse_server::backup_file::Passphrase;
 use hanse_storage::backups::{self, Backup, Catalog};
@@ -33,9 +36,11 @@ pub(crate) enum BackupCommand {
     /// List the scheduled backups, and show whether the latest one failed
     #[command(visible_alias = "ls")]
     List {
-        /// Read the storage with this server configuration and its keys, instead of asking a running server
+        /// Read the storage with the keys of this server configuration, instead of asking a running server
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
+        #[command(flatten)]
+        source: SourceArgs,
         /// Use the backups of this regional store group
         #[arg(long, value_name = "GROUP", value_parser = flags::parse_name)]
         store_group: Option<String>,
@@ -49,15 +54,49 @@ pub(crate) enum BackupCommand {
         /// Name of the backup [default: the newest that is complete and readable]
         #[arg(long)]
         name: Option<String>,
-        /// Server configuration that names the storage and the keys
+        /// Server configuration that names the keys
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
+        #[command(flatten)]
+        source: SourceArgs,
         /// Use the backups of this regional store group
         #[arg(long, value_name = "GROUP", value_parser = flags::parse_name)]
         store_group: Option<String>,
         #[command(flatten)]
         encryption: EncryptionArgs,
     },
+}
+
+/// The storage that is read without a running server.
+#[derive(Debug, Args)]
+pub(crate) struct SourceArgs {
+    /// URL of a bucket, or a directory such as data/storage of any server [default: that of the configured server]
+    #[arg(long, value_name = "URL", requires = "config")]
+    storage: Option<String>,
+    #[command(flatten)]
+    access: AccessArgs,
+}
+
+impl SourceArgs {
+    /// Opens the catalog of `store_group`, or of the installation, with the keys that `config` names.
+    async fn open(&self, app: &App, config: &Path, store_group: Option<&str>) -> Result<Storage> {
+        let source = match self.storage.as_deref() {
+            Some(url) if url.contains("://") => Some(self.access.describe(url)?),
+            _ if self.access.is_set() => return Err(no_bucket()),
+            Some(path) => {
+                let path = files::absolute(Path::new(path))?;
+                Some(self.access.describe(&path.display().to_string())?)
+            }
+            None => None,
+        };
+
+        let opened = open_offline(config, source.as_ref(), store_group, &app.clock).await;
+        opened.map_err(backup_error)
+    }
+}
+
+fn no_bucket() -> Error {
+    Error::usage("--credentials-file and --ca-file apply only to a bucket in --storage")
 }
 
 /// Runs a `backup` subcommand.
@@ -68,19 +107,28 @@ pub(crate) async fn run(app: &App, command: &BackupCommand) -> Result<()> {
         BackupCommand::Schedule(args) => Box::pin(schedule(app, args)).await,
         BackupCommand::List {
             config,
+            source,
             store_group,
             output,
         } => match config {
-            Some(config) => list_from_storage(app, config, store_group.as_deref(), output.output).await,
+            Some(config) => {
+                let storage = source.open(app, config, store_group.as_deref()).await?;
+                list_from_storage(app, &storage, output.output).await
+            }
+            None if source.access.is_set() => Err(no_bucket()),
             None => list_from_server(app, store_group.as_deref(), output.output).await,
         },
         BackupCommand::Download {
             file,
             name,
             config,
+            source,
             store_group,
             encryption,
-        } => download(app, config, store_group.as_deref(), name.as_deref(), file, encryption).await,
+        } => {
+            let storage = source.open(app, config, store_group.as_deref()).await?;
+            download(app, &storage, name.as_deref(), file, encryption).await
+        }
     }
 }
 
@@ -109,6 +157,10 @@ async fn list_from_server(app: &App, store_group: Option<&str>, format: Format) 
         return Ok(());
     }
     print_table(app, &status.settings.url, &status.backups)?;
+    if let Some(location) = &status.location {
+        app.output
+            .note(&format!("the newest complete backup is kept {location}"));
+    }
     app.output.note(&match status.failure() {
         Some(failure) => failure.message.clone(),
         None => format!("the next backup is due at {}", status.next_time),
@@ -116,11 +168,8 @@ async fn list_from_server(app: &App, store_group: Option<&str>, format: Format) 
     Ok(())
 }
 
-async fn list_from_storage(app: &App, config: &Path, store_group: Option<&str>, format: Format) -> Result<()> {
-    let storage = open_offline(config, store_group, &app.clock)
-        .await
-        .map_err(backup_error)?;
-    let backups = read_catalog(&storage).await?;
+async fn list_from_storage(app: &App, storage: &Storage, format: Format) -> Result<()> {
+    let backups = read_catalog(storage).await?;
     if app.output.print_document(format, &json!({ "backups": backups }))? {
         return Ok(());
     }
@@ -135,7 +184,7 @@ async fn read_catalog(storage: &Storage) -> Result<Vec<Backup>> {
 fn print_table(app: &App, url: &str, backups: &[Backup]) -> Result<()> {
     if backups.is_empty() {
         return match url {
-            "" => app.output.line("no backups yet"),
+            "" | BUILT_IN => app.output.line("no backups yet"),
             url => app.output.line(&format!("no backups in {url}")),
         };
     }
@@ -165,20 +214,16 @@ fn print_table(app: &App, url: &str, backups: &[Backup]) -> Result<()> {
 
 async fn download(
     app: &App,
-    config: &Path,
-    store_group: Option<&str>,
+    storage: &Storage,
     name: Option<&str>,
     file: &Path,
     encryption: &EncryptionArgs,
 ) -> Result<()> {
     check_new_file(file)?;
     let passphrase = encryption.passphrase()?;
-    let storage = open_offline(config, store_group, &app.clock)
-        .await
-        .map_err(backup_error)?;
     let download = Download {
         app,
-        storage: &storage,
+        storage,
         file,
         passphrase: passphrase.as_ref(),
     };
@@ -191,15 +236,8 @@ async fn download(
         },
         None => download.save_newest().await,
     };
-    saved.map_err(|error| {
-        let flag = store_group
-            .map(|name| format!(" --store-group {name}"))
-            .unwrap_or_default();
-        let config = config.display();
-        error.with_hint(format!(
-            "`hanse backup list --config {config}{flag}` shows the choices for --name"
-        ))
-    })?;
+    let hint = "`hanse backup list` with the same --config, --storage and --store-group shows the choices for --name";
+    saved.map_err(|error| error.with_hint(hint))?;
 
     let summary = hanse_server::backup::restore::verify(file, passphrase.as_ref()).map_err(backup_error)?;
     note_missing_data(&app.output, &summary, &TenantNames::new());

@@ -30,6 +30,7 @@ pub(crate) mod region;
 pub(crate) mod restore;
 pub(crate) mod server;
 pub(crate) mod status;
+pub(crate) mod storage;
 #[cfg(feature = "server")]
 pub(crate) mod store;
 pub(crate) mod store_group;

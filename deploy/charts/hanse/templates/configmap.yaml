@@ -3,15 +3,6 @@
 {{- if .Values.metrics.enabled }}
 {{- $_ := set $defaults "metrics" (include "hanse.metricsConfig" (list . 8447) | fromYaml) }}
 {{- end }}
-{{- range $name, $storage := pick .Values "storage" "regionalStorage" }}
-{{- if or $storage.url $storage.existingSecret }}
-{{- $section := dict "url" (required (printf "%s.existingSecret needs %s.url" $name $name) $storage.url) }}
-{{- if $storage.existingSecret }}
-{{- $_ := set $section "credentials_file" (printf "/etc/hanse/%s/credentials" (kebabcase $name)) }}
-{{- end }}
-{{- $_ := set $defaults (snakecase $name) $section }}
-{{- end }}
-{{- end }}
 {{- $_ := set $release "config" (mergeOverwrite $defaults .Values.config) }}
 {{- $_ := set $release "name" .Release.Name }}
 {{- $_ := set $release "joinURL" (.Values.join.url | default .Values.externalURL) }}

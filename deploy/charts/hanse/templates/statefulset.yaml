@@ -1,7 +1,6 @@
 {{- $selector := include "hanse.selector" (list . "server") | fromYaml }}
 {{- /* Running servers need no restart when a server is added, or when the way to join changes. */}}
-{{- $settings := list .Values.externalURL .Values.config .Values.storage .Values.agent.enabled .Values.agent.cluster }}
-{{- $settings = append $settings .Values.regionalStorage }}
+{{- $settings := list .Values.externalURL .Values.config .Values.agent.enabled .Values.agent.cluster }}
 {{- $settings = append $settings (.Values.kms).socket }}
 {{- $kmsMount := dict }}
 {{- if (.Values.kms).plugin }}
@@ -88,12 +87,6 @@ spec:
             {{- if and .Values.metrics.enabled .Values.metrics.tokenSecret }}
             - {name: metrics, mountPath: /etc/hanse/metrics, readOnly: true}
             {{- end }}
-            {{- if .Values.storage.existingSecret }}
-            - {name: storage-credentials, mountPath: /etc/hanse/storage, readOnly: true}
-            {{- end }}
-            {{- if (.Values.regionalStorage).existingSecret }}
-            - {name: regional-storage-credentials, mountPath: /etc/hanse/regional-storage, readOnly: true}
-            {{- end }}
             {{- with $kmsMount }}
             - {{ toJson . }}
             {{- end }}
@@ -124,14 +117,6 @@ spec:
         {{- if and .Values.metrics.enabled .Values.metrics.tokenSecret }}
         - name: metrics
           secret: {secretName: {{ quote .Values.metrics.tokenSecret }}, defaultMode: 0440}
-        {{- end }}
-        {{- with .Values.storage.existingSecret }}
-        - name: storage-credentials
-          secret: {secretName: {{ quote . }}, defaultMode: 0440}
-        {{- end }}
-        {{- with (.Values.regionalStorage).existingSecret }}
-        - name: regional-storage-credentials
-          secret: {secretName: {{ quote . }}, defaultMode: 0440}
         {{- end }}
         {{- if $kmsMount }}
         - name: kms

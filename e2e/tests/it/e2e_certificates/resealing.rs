@@ -36,13 +36,21 @@ fn rotation_disturbs_no_tenant_and_the_old_key_is_deleted_once_nothing_needs_it(
     site.hanse("server keyring rotate-encryption-key")?;
     let old = oldest_key(&site)?;
     let snapshot = json!([{ "kind": "Snapshot", "name": "default/before" }]);
-    ensure!(
-        old["role"] == "Retired" && old["retirement"]["dependents"] == snapshot,
-        "{old}"
-    );
+    ensure!(old["role"] == "Retired", "{old}");
+    ensure!(old["retirement"]["dependents"][0]["kind"] == "Backup", "{old}");
     ensure!(site.hanse("server keyring get")?.contains("Snapshot default/before"));
 
     step(&site, "snapshot create bank after")?;
+
+    // New settings make the leaders read the storage, and replace the backups that are gone.
+    site.run("rm -rf h/regions/*/server/storage/{backups,store-groups}")?;
+    step(&site, "backup schedule --retention-days 15")?;
+    eventually("the end of the old backups", || {
+        let old = oldest_key(&site)?;
+        ensure!(old["retirement"]["dependents"] == snapshot, "{old}");
+        Ok(())
+    })?;
+
     let delete = format!(
         "server keyring delete-encryption-key {} --yes",
         old["id"].as_str().context("no ID")?

@@ -19,14 +19,10 @@ fn platform_webhook_receives_quota_snapshot_failover_and_deletion_events() -> Re
         "{quota}"
     );
 
-    // A file takes the place of the storage directory.
-    let storage = installation.home().join("storage");
-    std::fs::create_dir_all(&storage)?;
-    std::fs::remove_dir_all(&storage)?;
-    std::fs::write(&storage, "")?;
+    installation.hanse("storage limit 1")?;
     ensure!(installation.hanse("snapshot create web").is_err());
     ensure!(events(&installation, "snapshot.failed", 1)?[0]["data"]["tenant"] == "web");
-    std::fs::remove_file(&storage)?;
+    installation.hanse("storage limit default")?;
 
     // The first server by name is the fleet coordinator, so it is lost together with the host.
     installation.hanse("kill ap")?;

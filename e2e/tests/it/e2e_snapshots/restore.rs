@@ -88,6 +88,7 @@ async fn check_interrupted_restore(command: impl Fn(&str) -> String) -> Result<(
     )?;
     let contents = || installation.kubectl(WORK, "get secrets -o=jsonpath={..uid}{..data}");
     let before = contents()?;
+    crate::storage::use_directory(&installation)?;
     installation.hanse("snapshot create work")?;
     installation.hanse("backup create saved --no-encrypt")?;
     installation.kubectl(WORK, "delete secret s0")?;

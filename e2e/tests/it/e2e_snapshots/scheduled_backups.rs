@@ -8,22 +8,16 @@ use hanse_e2e::loopback_machines::Machines;
 use hanse_e2e::{Installation, wait_for_text};
 use hanse_testkit::Run as _;
 use hanse_testkit::blocking::eventually;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fs;
 
 const BANK: &str = "hanse_bank_default";
+/// The folder of the first server's backups.
+const BACKUPS: &str = "s1/data/storage/backups";
 
 /// Runs shell code in the directory of the machines.
 pub(crate) fn shell(machines: &Machines, script: &str) -> Result<()> {
     machines.command(&format!("{script}\nexit"), "").run().map(drop)
-}
-
-/// Adds the `storage` settings to server 1.
-pub(crate) fn configure(machines: &Machines, storage: &str) -> Result<()> {
-    let path = machines.path("s1/server.toml");
-    let config = fs::read_to_string(&path)?;
-    let base = config.split("\n[storage]").next().unwrap_or_default();
-    Ok(fs::write(path, format!("{base}\n[storage]\n{storage}\n"))?)
 }
 
 /// Schedules backups so rarely that only the first one is taken.
@@ -32,11 +26,6 @@ pub(crate) fn schedule(machines: &Machines) -> Result<()> {
         machines.run(&format!("backup schedule '{LEAP_DAY}'"))
     })
     .map(drop)
-}
-
-pub(crate) fn restart(machines: &mut Machines) -> Result<()> {
-    machines.kill("s1")?;
-    machines.spawn("s1", "server --config s1/server.toml")
 }
 
 /// Waits until the condition has `reason`, and the latest backup is not `previous`. Returns the status.
@@ -49,9 +38,13 @@ pub(crate) fn wait_for(machines: &Machines, reason: &str, previous: Option<&Valu
     })
 }
 
-/// Waits until `hanse doctor` fails with `expected`.
-pub(crate) fn wait_for_finding(machines: &Machines, expected: &str) -> Result<()> {
-    wait_for_text(expected, || machines.command("", "doctor -o json").run_failing())
+/// Waits until an attempt with a retention of `days` has succeeded, and returns the status.
+fn wait_for_retention(machines: &Machines, days: u64) -> Result<Value> {
+    eventually("the new settings", || {
+        let status = wait_for(machines, "Completed", None)?;
+        ensure!(status["settings"]["retentionDays"] == days, "{status}");
+        Ok(status)
+    })
 }
 
 /// Returns whether `hanse doctor` warns that there is no scheduled backup. Its other checks depend on the machine.
@@ -60,19 +53,18 @@ fn doctor_warns(machines: &Machines) -> Result<bool> {
     Ok(report.contains("there is no scheduled backup"))
 }
 
-/// Destroys the data of the only server, and restores it as the guide describes. It must have the project `kept`.
-pub(crate) fn lose_and_restore(machines: &mut Machines) -> Result<()> {
+/// Destroys the only server, and restores it as the guide describes. It must have the project `kept`. `source` has the
+/// options that name the storage.
+pub(crate) fn lose_and_restore(machines: &mut Machines, source: &str) -> Result<()> {
     machines.kill("s1")?;
     shell(
         machines,
-        "tar -C s1 --exclude ./data -czf keys.tgz .; rm -r s1; mkdir s1; tar -C s1 -xzf keys.tgz",
+        "tar -C s1 --exclude ./data -czf keys.tgz .; mv s1 lost; mkdir s1; tar -C s1 -xzf keys.tgz",
     )?;
-    ensure!(
-        machines
-            .run("backup list --config s1/server.toml")?
-            .contains("Completed")
-    );
-    let download = "backup download all.backup --config s1/server.toml";
+    let list = machines.run(&format!("backup list --config s1/server.toml {source}"))?;
+    ensure!(list.contains("Completed"), "{list}");
+
+    let download = &format!("backup download all.backup --config s1/server.toml {source}");
     machines.fails(download, "--no-encrypt")?;
     shell(machines, "umask 077; echo a long enough passphrase > phrase")?;
     machines.run(&format!("{download} --passphrase-file phrase"))?;
@@ -87,17 +79,18 @@ pub(crate) fn lose_and_restore(machines: &mut Machines) -> Result<()> {
 #[test]
 fn lost_installation_is_restored_from_its_storage_after_a_key_rotation() -> Result<()> {
     let mut machines = Machines::new()?;
-    let storage = format!("url = '{}'", machines.path("storage").display());
     machines.start_server("s1", &machines.init(1))?;
     machines.login(1)?;
+
+    // Nothing has been configured.
+    let first = wait_for(&machines, "Completed", None)?;
+    ensure!(first["location"] == json!({ "servers": { "s1": "r1" } }), "{first}");
+    ensure!(first["verifiedAt"].is_string() && !doctor_warns(&machines)?);
+    wait_for_text("only here", || machines.run("storage get"))?;
+
     machines.run("project create kept")?;
-    ensure!(doctor_warns(&machines)?);
-    configure(&machines, &storage)?;
-    restart(&mut machines)?;
     schedule(&machines)?;
     machines.fails("backup schedule never", "spec.schedule")?;
-    let first = wait_for(&machines, "Completed", None)?;
-    ensure!(!doctor_warns(&machines)?);
 
     // Neither a pause nor new settings cause another backup.
     ensure!(machines.run("backup schedule --off")?.contains("not scheduled"));
@@ -109,19 +102,16 @@ fn lost_installation_is_restored_from_its_storage_after_a_key_rotation() -> Resu
             .run("backup schedule --retention-days 7 --yes")?
             .contains("7 days")
     );
-    let paused = eventually("the new settings", || {
-        let status = wait_for(&machines, "Completed", None)?;
-        ensure!(status["settings"]["retentionDays"] == 7, "{status}");
-        Ok(status)
-    })?;
+    let paused = wait_for_retention(&machines, 7)?;
     assert_eq!(paused["backups"], first["backups"]);
 
     // An empty storage needs a backup, whatever the status says.
     machines.run("server keyring rotate-encryption-key")?;
     machines.run("backup download first.backup --no-encrypt --config s1/server.toml")?;
-    shell(&machines, "mv storage/backups earlier")?;
+    shell(&machines, &format!("mv {BACKUPS} earlier"))?;
     machines.run("backup schedule --retention-days 8")?;
-    let second = wait_for(&machines, "Completed", Some(&first))?;
+    let second = wait_for_retention(&machines, 8)?;
+    assert_ne!(second["latest"], first["latest"]);
     let second = second["latest"]["name"].as_str().context("no name")?;
 
     let download = "backup download older.backup --no-encrypt --config s1/server.toml";
@@ -132,15 +122,15 @@ fn lost_installation_is_restored_from_its_storage_after_a_key_rotation() -> Resu
     // A damaged file is not the default.
     shell(
         &machines,
-        &format!("mv earlier/* storage/backups; echo >> storage/backups/{second}.age"),
+        &format!("mv earlier/* {BACKUPS}; echo >> {BACKUPS}/{second}.age"),
     )?;
     machines.fails(&format!("{download} --name {second}"), "damaged")?;
     machines.run(download)?;
     shell(
         &machines,
-        &format!("cmp first.backup older.backup && truncate -s -1 storage/backups/{second}.age"),
+        &format!("cmp first.backup older.backup && truncate -s -1 {BACKUPS}/{second}.age"),
     )?;
-    lose_and_restore(&mut machines)
+    lose_and_restore(&mut machines, "--storage lost/data/storage")
 }
 
 /// Waits until the condition of the backups of `eu-local` has `reason`, and returns their status.
@@ -155,6 +145,9 @@ fn wait_for_group_backups(site: &Installation, reason: &str) -> Result<Value> {
 #[test]
 fn group_that_waits_for_a_restore_keeps_its_backups() -> Result<()> {
     let site = Installation::up()?;
+    let storage = site.home().join("storage").display().to_string();
+    site.hanse(&["storage", "set", &storage, "--region", "eu"])?;
+    site.hanse("backup schedule --off")?;
     step(&site, "store-group create eu-local --region eu")?;
     create_bank(&site)?;
     write(&site, BANK, "backed-up")?;
@@ -190,7 +183,7 @@ fn group_that_waits_for_a_restore_keeps_its_backups() -> Result<()> {
     let config = config.display();
     step(
         &site,
-        &format!("backup download eu.backup --no-encrypt --store-group eu-local --config {config}"),
+        &format!("backup download eu.backup --no-encrypt --store-group eu-local --config {config} --storage {storage}"),
     )?;
     step(&site, "backup restore eu.backup --store-group eu-local --yes")?;
     wait_for_restored_data(&site, BANK)?;

@@ -1,12 +1,16 @@
 //! Storage and scheduled backups with a real S3 server, and with several servers.
 
-use super::scheduled_backups::{configure, lose_and_restore, restart, schedule, shell, wait_for, wait_for_finding};
+use super::scheduled_backups::{lose_and_restore, schedule, shell, wait_for};
+use crate::e2e_recovery::restore_intents::{wait_for_restored_data, write};
 use crate::storage::conformance::{self, assert_fails, content, for_project};
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use hanse_e2e::loopback_machines::Machines;
 use hanse_e2e::s3::S3Server;
+use hanse_e2e::{Installation, REGIONS, wait_for_text};
 use hanse_storage::Credentials;
+use hanse_testkit::Run as _;
 use hanse_testkit::blocking::eventually;
+use std::fs;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn s3_conforms_and_its_failures_are_explained() -> Result<()> {
@@ -48,48 +52,45 @@ async fn s3_conforms_and_its_failures_are_explained() -> Result<()> {
 }
 
 #[test]
-fn wrong_credentials_are_reported_and_a_lost_installation_is_restored_from_s3() -> Result<()> {
+fn wrong_credentials_are_refused_and_a_lost_installation_is_restored_from_s3() -> Result<()> {
     let s3 = S3Server::start();
     let mut machines = Machines::new()?;
     machines.start_server("s1", &machines.init(1))?;
     machines.login(1)?;
+    schedule(&machines)?;
+    let built_in = wait_for(&machines, "Completed", None)?;
     machines.run("project create kept")?;
-    let file = machines.path("s1/storage.env");
-    let storage = format!("url = '{}'\ncredentials_file = '{}'", s3.url("prod"), file.display());
-    configure(&machines, &storage)?;
+
+    let keys = S3Server::credentials();
+    let keys = keys.trim();
     shell(
         &machines,
-        &format!("echo '{}x' > s1/storage.env", S3Server::credentials().trim()),
+        &format!("echo '{keys}' > good.env; echo '{keys}x' > bad.env"),
     )?;
-    restart(&mut machines)?;
-    schedule(&machines)?;
-    wait_for(&machines, "AccessDenied", None)?;
-    wait_for_finding(&machines, "check the credentials")?;
-    let metrics = format!(
-        "curl -fsS --cacert s1/ca.pem -H \"Authorization: Bearer $(cat s1/admin.key)\" {}/metrics",
-        machines.url(1)
-    );
-    eventually("the metric", || {
-        shell(&machines, &format!("{metrics} | grep -x 'hanse_backup_failing 1'"))
-    })?;
-    ensure!(!std::fs::read_to_string(machines.path("s1.log"))?.contains(S3Server::SECRET_KEY));
+    let url = s3.url("prod");
+    let set = |url: &str, file: &str| format!("storage set '{url}' --credentials-file {file}");
+    machines.fails(&set(&url, "bad.env"), "check the credentials")?;
+    machines.run(&set(&url, "good.env"))?;
 
-    std::fs::write(file, S3Server::credentials())?;
-    restart(&mut machines)?;
-    wait_for(&machines, "Completed", None)?;
-    eventually("the metric", || {
-        shell(&machines, &format!("{metrics} | grep -x 'hanse_backup_failing 0'"))
-    })?;
-    lose_and_restore(&mut machines)
+    // A backup follows at once, and the earlier one stays.
+    let status = wait_for(&machines, "Completed", Some(&built_in))?;
+    ensure!(status["location"]["url"] == url.as_str(), "{status}");
+    assert_eq!(status["backups"][0], built_in["backups"][0]);
+
+    machines.fails(&set(&s3.url("other"), "good.env"), "lacks 2 file(s)")?;
+    machines.fails("storage reset", "--force")?;
+    ensure!(!machines.run("storage get -o json")?.contains(S3Server::SECRET_KEY));
+    shell(
+        &machines,
+        &format!("if grep -rq '{}' s1 s1.log; then exit 1; fi", S3Server::SECRET_KEY),
+    )?;
+
+    lose_and_restore(&mut machines, &format!("--storage '{url}' --credentials-file good.env"))
 }
 
 #[test]
-fn next_leader_continues_a_failed_backup_and_an_unshared_directory_is_reported() -> Result<()> {
+fn next_leader_continues_a_failed_backup_in_a_shared_directory() -> Result<()> {
     let mut machines = Machines::new()?;
-    machines.run(&machines.init(1))?;
-    configure(&machines, &format!("url = '{}'", machines.path("storage").display()))?;
-    // A file in the place of the folder makes backups fail.
-    shell(&machines, "mkdir storage; touch storage/backups")?;
     machines.start_server("s1", &machines.init(1))?;
     machines.login(1)?;
     for n in [2, 3] {
@@ -98,13 +99,64 @@ fn next_leader_continues_a_failed_backup_and_an_unshared_directory_is_reported()
         machines.wait_for_online("server", n.into())?;
     }
     machines.login(2)?;
-    schedule(&machines)?;
+
+    // The backup from before the others joined reaches them too.
+    eventually("three copies", || {
+        let status = wait_for(&machines, "Completed", None)?;
+        let servers = status["location"]["servers"].as_object();
+        ensure!(servers.is_some_and(|servers| servers.len() == 3), "{status}");
+        Ok(())
+    })?;
+
+    // The other servers could use this path.
+    let in_data_dir = machines.path("s1/data/shared").display().to_string();
+    machines.fails(&format!("storage set {in_data_dir}"), "outside data_dir")?;
+
+    // A file in the place of the folder makes backups fail.
+    shell(&machines, "mkdir storage; touch storage/backups")?;
+    machines.run(&format!("storage set {}", machines.path("storage").display()))?;
     wait_for(&machines, "InvalidStorage", None)?;
+    let doctor = || machines.command("", "doctor -o json").run_failing();
+    wait_for_text("cannot use the storage directory", doctor)?;
+    let metrics = format!(
+        "curl -fsS --cacert s1/ca.pem -H \"Authorization: Bearer $(cat s1/admin.key)\" {}/metrics",
+        machines.url(2)
+    );
+    eventually("the metric", || {
+        shell(&machines, &format!("{metrics} | grep -x 'hanse_backup_failing 1'"))
+    })?;
+
     machines.kill("s1")?;
     shell(&machines, "rm storage/backups")?;
-    wait_for(&machines, "Completed", None)?;
+    let status = wait_for(&machines, "Completed", None)?;
+    ensure!(status["location"]["url"].is_string(), "{status}");
+    Ok(())
+}
 
-    shell(&machines, "mv storage unmounted")?;
-    machines.spawn("s1", "server --config s1/server.toml")?;
-    wait_for_finding(&machines, "the directory is not shared")
+#[test]
+fn snapshot_is_restored_after_a_server_with_a_copy_is_destroyed() -> Result<()> {
+    const WORK: &str = "hanse_work_default";
+    let site = Installation::up()?;
+    site.create_tenant("work", "eu")?;
+    write(&site, WORK, "backed-up")?;
+    let snapshot = site.json("snapshot create work first")?;
+    write(&site, WORK, "lost")?;
+
+    let path = snapshot["status"]["file"]["path"].as_str().context("no file")?;
+    let mut copies = Vec::new();
+    for region in REGIONS {
+        if let Ok(metadata) = fs::metadata(site.region_dir(region).join("server/storage").join(path)) {
+            copies.push((metadata.modified()?, region));
+        }
+    }
+    ensure!(copies.len() == 2, "{copies:?}");
+
+    // The server that took the snapshot has the older copy.
+    let (_, lost) = copies.into_iter().min().context("no copy")?;
+    site.process("server", lost)?.kill()?;
+    fs::remove_dir_all(site.region_dir(lost).join("server"))?;
+
+    eventually("the restore", || site.hanse("snapshot restore work first --yes"))?;
+    wait_for_restored_data(&site, WORK)?;
+    site.finish()
 }

@@ -13,7 +13,7 @@ const ARCHIVE: &str = "backup.tar.gz";
 
 /// Archives the backup of a filled installation in `dir`, with its snapshot and the keys that do not expire.
 pub fn pack(site: &Installation, dir: &Path) -> Result<()> {
-    let files = "saved h/storage h/pki/seal.key h/pki/admin.key h/pki/admin.sha256";
+    let files = "saved h/regions/*/server/storage h/pki/seal.key h/pki/admin.key h/pki/admin.sha256";
     site.run(&format!("tar -czf {:?} {files}", dir.join(ARCHIVE))).map(drop)
 }
 
@@ -42,7 +42,7 @@ pub fn restore(fixture: &Path) -> Result<()> {
     site.hanse("down")?;
     let pki = |file: &str| fs::read_to_string(site.home().join("pki").join(file));
     let replaced_admin = pki("admin.sha256")?;
-    site.run("rm -rf h/regions/*/{server,agent} h/storage kubeconfig login.toml")?;
+    site.run("rm -rf h/regions/*/{server,agent} kubeconfig login.toml")?;
     site.run(&format!("tar --no-same-owner -xzf {:?}", fixture.join(ARCHIVE)))?;
     for region in REGIONS {
         let path = site.region_dir(region).join("server.toml");

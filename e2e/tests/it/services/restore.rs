@@ -13,6 +13,7 @@ fn only_an_intact_snapshot_replaces_the_data_and_the_restore_can_be_undone() -> 
     let run = |line: &str| installation.hanse(line);
     let inside = |line: &str| installation.kubectl(WORK, line);
     let names = || inside("get secrets -o=jsonpath={.items[*].metadata.name}");
+    crate::storage::use_directory(&installation)?;
     installation.create_tenant("work", "eu")?;
     ensure_fails(run("snapshot restore work --yes"), "no completed")?;
     check_clone(&installation)?;

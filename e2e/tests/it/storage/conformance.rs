@@ -1,4 +1,4 @@
-//! The behaviour that a directory and every kind of bucket must have.
+//! The behaviour that the built-in storage, a directory and every kind of bucket must have.
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -76,10 +76,16 @@ pub(crate) async fn run(url: &str, credentials: &Credentials) -> Result<()> {
     let own = deps(1);
     let storage = Storage::for_installation(url, credentials, own.clone())?;
     let foreign = Storage::for_installation(url, credentials, deps(2))?;
-    files_round_trip_and_are_deleted(&storage).await?;
-    only_the_original_file_is_accepted(&storage, &foreign, &own.sealer).await?;
-    interrupted_uploads_leave_nothing(&storage).await?;
-    retention_deletes_only_own_expired_backups(&storage, &foreign).await
+    check(&storage, &foreign, &own.sealer).await
+}
+
+/// Runs the suite on an empty `storage` with the keys in `sealer`. `foreign` is the same place with other keys.
+pub(crate) async fn check(storage: &Storage, foreign: &Storage, sealer: &Sealer) -> Result<()> {
+    storage.probe().await?;
+    files_round_trip_and_are_deleted(storage).await?;
+    only_the_original_file_is_accepted(storage, foreign, sealer).await?;
+    interrupted_uploads_leave_nothing(storage).await?;
+    retention_deletes_only_own_expired_backups(storage, foreign).await
 }
 
 async fn files_round_trip_and_are_deleted(storage: &Storage) -> Result<()> {
@@ -183,6 +189,7 @@ async fn retention_deletes_only_own_expired_backups(storage: &Storage, foreign: 
     assert_fails(storage.check_size(&abandoned).await, "missing");
     storage.verify(&in_progress).await?;
     storage.check_size(&in_progress).await?;
+    assert_eq!(storage.files().await?[&in_progress.path], in_progress.size_bytes);
 
     // A clock jumps ahead and is corrected. That expires nothing, and the backups stay in their order.
     for number in [400, 4] {

@@ -1,11 +1,13 @@
-//! Storage in a directory, hostile storage settings and services, and snapshots. The tests with a real S3
-//! server are in `e2e_snapshots`.
+//! Storage on the servers and in a directory, hostile storage settings and services, and snapshots. The tests with a
+//! real S3 server are in `e2e_snapshots`.
 
+mod built_in;
 pub(crate) mod conformance;
 pub(crate) mod snapshots;
 
 use anyhow::{Result, ensure};
 use conformance::{add_backup, assert_fails, content, deps, for_project, prune};
+use hanse_e2e::Installation;
 use hanse_e2e::s3::S3Server;
 use hanse_storage::backups::{Catalog, Contents};
 use hanse_storage::{Credentials, Storage, backups};
@@ -16,6 +18,12 @@ use std::path::Path;
 
 fn directory(path: &Path) -> Storage {
     Storage::for_installation(path.to_str().unwrap(), &Credentials::default(), deps(1)).unwrap()
+}
+
+/// Makes `storage` in the installation's home its storage, so that a test finds each new file in one place.
+pub(crate) fn use_directory(installation: &Installation) -> Result<()> {
+    let path = installation.home().join("storage").display().to_string();
+    installation.hanse(&["storage", "set", &path]).map(drop)
 }
 
 /// Runs on a directory, unless the environment names a bucket (docs/TESTING.md).
@@ -53,10 +61,6 @@ async fn files_are_private_and_encrypted_and_every_change_is_detected() -> Resul
         fs::write(&path, &original[..offset])?;
         assert_fails(storage.verify(&file).await, "truncated");
     }
-
-    let other_server = directory(&dir.path().join("other"));
-    assert_fails(other_server.verify(&file).await, "same file system");
-    assert_fails(other_server.delete(&file).await, "same file system");
     Ok(())
 }
 
@@ -109,17 +113,22 @@ async fn incomplete_or_damaged_backup_replaces_nothing() -> Result<()> {
     // The tenant moves to another store group after day 2, and its last backup here is then damaged.
     for number in 1..=6 {
         let tenants = Vec::from_iter((number <= 2).then(|| "moved".to_owned()));
-        let missing = Vec::new();
-        all.push(add_backup(&storage, number, Contents { tenants, missing }).await?);
+        let contents = Contents {
+            tenants,
+            ..Contents::default()
+        };
+        all.push(add_backup(&storage, number, contents).await?);
     }
     fs::write(dir.path().join(format!("backups/{}.age", all[1].name)), "")?;
     all.drain(1..=2);
     assert_eq!(prune(&storage, 6).await?, all);
 
     for number in 7..=10 {
-        let tenants = Vec::new();
-        let missing = vec!["default/bank".to_owned()];
-        all.push(add_backup(&storage, number, Contents { tenants, missing }).await?);
+        let contents = Contents {
+            missing: vec!["default/bank".to_owned()],
+            ..Contents::default()
+        };
+        all.push(add_backup(&storage, number, contents).await?);
     }
     assert_eq!(prune(&storage, 10).await?, all);
     Ok(())
@@ -145,6 +154,10 @@ async fn backup_is_kept_if_the_one_that_would_replace_it_was_modified() -> Resul
     let mut catalog = Catalog::read(&storage).await?;
     catalog.recheck(&all).await?;
     ensure!(catalog.backups()[1].problem.is_some());
+
+    // The newest one that can be read to its end is found too.
+    fs::copy(&path, dir.path().join(format!("backups/{}.age", all[3].name)))?;
+    assert_eq!(catalog.verify_latest().await?.as_ref(), Some(&all[2]));
     Ok(())
 }
 

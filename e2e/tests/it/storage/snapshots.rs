@@ -51,7 +51,7 @@ impl Folders {
     fn files(&mut self, shop: &Installation) -> Result<Vec<Vec<u8>>> {
         self.update(shop)?;
 
-        let root = shop.home().join("storage/snapshots");
+        let root = shop.home().join("storage/snapshots/p-snapshots");
         let mut files = Vec::new();
         for folder in self
             .uids
@@ -104,6 +104,7 @@ fn modified_snapshot_replaces_nothing(shop: &Installation, folders: &mut Folders
 #[test]
 fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     let shop = Installation::shared("snapshots")?;
+    super::use_directory(&shop)?;
     let ann = shop.add_user("snapshots-ann", "user")?;
     let bob = shop.add_user("snapshots-bob", "user")?;
     let mut folders = Folders::default();

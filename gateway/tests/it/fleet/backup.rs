@@ -72,6 +72,8 @@ async fn only_administrators_get_a_backup() {
     let scoped = fixture.client(Some(access_key(narrow, "narrow-secret")));
     scoped.get(tenant_backup).await.fails(403);
     for client in [&scoped, &fixture.bob()] {
+        client.get("/storage").await.fails(403);
+        client.post("/storage", &json!({ "builtInLimit": {} })).await.fails(403);
         client.get("/keyring").await.fails(403);
         client
             .post("/keyring?step=add&generation=0", &json!({}))

@@ -6,7 +6,7 @@ mod transport;
 
 pub use credentials::Credentials;
 
-use crate::backend::{Backend, CHUNK_BYTES, Chunks, MAX_LISTED_FILES, too_many_files};
+use crate::backend::{Backend, CHUNK_BYTES, Chunks, FileSizes, MAX_LISTED_FILES, MAX_WALKED_FILES, too_many_files};
 use crate::error::StorageError;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -31,7 +31,7 @@ const CONCURRENT_PARTS: usize = 3;
 /// The source of a bucket's settings.
 #[derive(Clone, Copy)]
 pub(crate) enum Owner<'a> {
-    /// The server's configuration, which may name any address and use the host's cloud identity.
+    /// An administrator, who may name any address and use the host's cloud identity.
     Installation,
     /// A project member, who may do neither.
     Project(&'a Guard),
@@ -123,7 +123,7 @@ impl Backend for Bucket {
             })
     }
 
-    async fn read(&self, path: &str) -> Result<(u64, Chunks<'static>), StorageError> {
+    async fn read(&self, path: &str, _sha256: Option<&str>) -> Result<(u64, Chunks<'static>), StorageError> {
         let store = Arc::clone(&self.store);
         let location = self.location(path);
         let (size, first) = read_part(Arc::clone(&store), location.clone(), 0, None).await?;
@@ -134,7 +134,7 @@ impl Backend for Bucket {
         Ok((size, parts.boxed()))
     }
 
-    async fn size(&self, path: &str) -> Result<u64, StorageError> {
+    async fn size(&self, path: &str, _expected: Option<u64>) -> Result<u64, StorageError> {
         // The response to a HEAD request would have no error code.
         let options = GetOptions::new().with_range(Some(0..1_u64));
         let response = call(self.store.get_opts(&self.location(path), options)).await?;
@@ -165,11 +165,24 @@ impl Backend for Bucket {
                 names.push(name.to_owned());
             }
         }
-        Err(too_many_files(folder))
+        Err(too_many_files(folder, MAX_LISTED_FILES))
     }
 
-    async fn directory_id(&self) -> Result<String, StorageError> {
-        Ok(String::new())
+    async fn walk(&self, folder: &str) -> Result<FileSizes, StorageError> {
+        let location = self.location(folder);
+        let prefix = format!("{location}/");
+        let mut objects = self.store.list(Some(&location));
+        let mut files = FileSizes::new();
+
+        for _ in 0..=MAX_WALKED_FILES {
+            let Some(object) = call(objects.try_next()).await? else {
+                return Ok(files);
+            };
+            if let Some(rest) = object.location.as_ref().strip_prefix(&prefix) {
+                files.insert(format!("{folder}/{rest}"), object.size);
+            }
+        }
+        Err(too_many_files(folder, MAX_WALKED_FILES))
     }
 }
 
