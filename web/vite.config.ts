@@ -41,6 +41,7 @@ export default defineConfig({
       '/region': proxy,
       '/version': proxy,
       '/diagnostics': proxy,
+      '/storage': proxy,
     },
     fs: { allow: ['.', NODE_EXAMPLES] },
   },

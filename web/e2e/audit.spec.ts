@@ -76,7 +76,8 @@ test('the operations page shows the checks of the doctor, backups and certificat
   const checks = page.getByRole('region', { name: 'Checks' });
   await checks.getByText(/checks have passed/).click();
   await expect(checks).toContainText(/\d of \d voters are up/);
-  await expect(page.getByRole('region', { name: 'Backups' })).toContainText('There is no scheduled backup');
+  await expect(page.getByRole('region', { name: 'Backups' })).toContainText('14 days');
+  await expect(page.getByRole('region', { name: 'Storage', exact: true })).toContainText('built-in');
   await expect(page.getByRole('table', { name: 'Certificates' })).toContainText(/CAin \d+/);
 });
 

@@ -22,10 +22,11 @@ import {
   type Diagnostics,
   type Finding,
 } from './diagnostics';
+import { StorageCard } from './StorageCard';
 
 /** Interval between checks. Each one contacts every port of every server. */
 const REFRESH_MS = 60_000;
-const TITLE = { title: 'Operations', description: 'The checks of hanse doctor, backups and certificates.' };
+const TITLE = { title: 'Operations', description: 'The checks of hanse doctor, backups, storage and certificates.' };
 const STYLES = {
   Failed: { tone: 'danger', icon: CircleX },
   Warning: { tone: 'warning', icon: TriangleAlert },
@@ -75,6 +76,7 @@ export default function OperationsPage() {
       <ErrorNotice error={error} />
       <Checks findings={data.findings} />
       <Backups status={data.backups} />
+      <StorageCard />
       <Card title="Certificates" description="For each server and purpose, the one that expires first." flush>
         <DataTable
           bare
@@ -192,7 +194,7 @@ function Backups({ status }: { status: BackupStatus | null }) {
       <Card title="Backups">
         <Stack gap="sm">
           <Notice tone="warning" title="There is no scheduled backup">
-            Make sure that the servers have storage for backups, and run this command.
+            Backups and default snapshots were switched off. This command starts them again.
           </Notice>
           <CodeBlock label="Command that schedules backups" code={SCHEDULE} />
         </Stack>
@@ -200,17 +202,19 @@ function Backups({ status }: { status: BackupStatus | null }) {
     );
   }
 
-  const { settings, latest, nextTime, backups } = status;
+  const { settings, latest, location, verifiedAt, nextTime, backups } = status;
+  const kept = location ? (location.url ?? Object.keys(location.servers ?? {}).join(', ')) : 'Unknown';
   return (
     <Card title="Backups">
       <Stack gap="sm">
         <Facts
           facts={[
             ['Latest', latest ? <Age key="latest" time={latest.time} relative /> : 'None has succeeded'],
+            ['Kept on', kept],
+            ['Last read back', verifiedAt ? <Age key="verified" time={verifiedAt} relative /> : 'Never'],
             ['Next is due', <Age key="next" time={nextTime} relative />],
             ['Schedule', `${settings.schedule} (${settings.timezone || 'UTC'})`],
             ['Retention', plural(settings.retentionDays, 'day', 'days')],
-            ['Storage', settings.url],
           ]}
         />
         <DataTable

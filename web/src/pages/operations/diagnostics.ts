@@ -24,6 +24,10 @@ export interface BackupStatus {
   settings: { url: string; schedule: string; timezone: string; retentionDays: number };
   nextTime: string;
   latest: Backup | null;
+  /** Where that backup is kept: in an external storage, or on these servers, each with its region. */
+  location: { url?: string; servers?: Record<string, string> } | null;
+  /** When that backup was last read to its end. */
+  verifiedAt: string | null;
   /** Oldest first. */
   backups: Backup[];
 }
