@@ -331,7 +331,7 @@ async fn group_is_repaired_from_one_of_three_voters_and_fences_the_others() -> R
         server.start(&site)?;
     }
     eventually("the erasures", || watermarks.iter().all(|file| !file.exists()))?;
-    step(&site, "store-group update eu-local --voters eu-2,eu-3")?;
+    step(&site, "store-group update eu-local --voters eu-2,eu-3 --yes")?;
     wait_for_text("repaired", || site.kubectl(BANK, "get configmaps"))?;
     eventually("a write", || write(&site, BANK, "returned"))?;
 
@@ -355,7 +355,7 @@ async fn group_is_repaired_from_its_learner_and_stays_in_its_region() -> Result<
         drop(server);
         refused(
             &site,
-            "server remove eu-2 --no-wait",
+            "server remove eu-2 --no-wait --yes",
             "hanse store-group repair eu-local",
         )?;
         Ok(revision)
@@ -363,7 +363,7 @@ async fn group_is_repaired_from_its_learner_and_stays_in_its_region() -> Result<
     Box::pin(check_repair(&site, "the replica on us-1", loss)).await?;
 
     wait_for_learner(&site, write(&site, BANK, "replicated")?)?;
-    step(&site, "server remove eu-2")?;
+    step(&site, "server remove eu-2 --yes")?;
     site.finish()
 }
 
@@ -379,7 +379,7 @@ async fn group_without_a_replica_is_repaired_from_its_scheduled_backup() -> Resu
     // The only replica moves to a server that the installation does not depend on.
     let server = join_eu(&site, "eu-2", 4)?;
     let watermark = wait_for_replica(&site, &site.region_dir("eu").join("server"))?;
-    step(&site, "store-group update eu-local --voters eu-2")?;
+    step(&site, "store-group update eu-local --voters eu-2 --yes")?;
     eventually("the erasure", || !watermark.exists())?;
 
     let loss = || {
