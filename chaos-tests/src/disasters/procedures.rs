@@ -75,6 +75,9 @@ pub(super) struct Rehearsal<'a> {
 impl<'a> Rehearsal<'a> {
     /// Creates the regional store group and the tenant clusters, whose writers run on `runtime`.
     pub(super) fn prepare(site: &'a Site, runtime: &Runtime) -> Result<Self> {
+        // The promises depend on the source of each repair, which a scheduled backup could become.
+        site.run("backup schedule --off")?;
+
         let [voter, learner, outsider] = REGIONS;
         site.run(&format!(
             "store-group create {GROUP} --region {voter} --learner {learner}-1"

@@ -370,6 +370,8 @@ async fn group_is_repaired_from_its_learner_and_stays_in_its_region() -> Result<
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_without_a_replica_is_repaired_from_its_scheduled_backup() -> Result<()> {
     let site = Installation::up()?;
+    // The first backup must follow the write.
+    step(&site, "backup schedule --off")?;
     step(&site, "store-group create eu-local --region eu")?;
     create_bank(&site)?;
     write(&site, BANK, "backed-up")?;
@@ -435,6 +437,8 @@ fn join_us(site: &Installation, dir: &str) -> Result<JoiningServer> {
 #[test]
 fn regional_group_is_restored_after_each_of_two_recoveries() -> Result<()> {
     let site = Installation::up_with_regions(&["eu", "us"])?;
+    // A scheduled backup would have a copy in eu, and become the source of the repair.
+    step(&site, "backup schedule --off")?;
     step(&site, "store-group create us-local --region us")?;
     step(&site, "create bank --region us --store regional --simulated-nodes 0")?;
     step(&site, "connect bank")?;

@@ -160,10 +160,9 @@ fn group_that_waits_for_a_restore_keeps_its_backups() -> Result<()> {
     restore_intents::lose_and_restore(&site, "all.backup")?;
 
     // A repair that finds the backups restores the group by itself.
-    let storage = "h/regions/eu/storage";
     site.run(&format!("mv {storage} hidden"))?;
     repair(&site, "eu-local", "no data")?;
-    site.run(&format!("mkdir -p {storage} && cp -a hidden/. {storage}"))?;
+    site.run(&format!("mv hidden {storage}"))?;
 
     site.hanse(&["backup", "schedule", "* * * * *"])?;
     let status = wait_for_group_backups(&site, "Incomplete")?;
