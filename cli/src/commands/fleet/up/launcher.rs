@@ -419,7 +419,7 @@ impl<'a> Launcher<'a> {
 }
 
 /// Returns true if `vci` has failed over from `region`, and its objects do not bind it to another one. They do once
-/// the learner of its regional store group has been promoted.
+/// a repair has moved its regional store group to the region of the learner.
 fn can_return_to(vci: &VirtualClusterInstance, region: &str) -> bool {
     let change = vci.status.placement.history.last();
     change.is_some_and(|change| change.reason == HostChangeReason::Failover && change.from_region == region)
