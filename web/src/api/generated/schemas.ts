@@ -2396,7 +2396,7 @@ export interface components {
                 quotas?: {
                     /**
                      * @description Limits for all tenant clusters of the project together, such as `virtualclusterinstances`, `requests.cpu`,
-                     *     `nodeclaims` or `gpu.hanse.dev/h100`.
+                     *     `nodeclaims`, `nodeclaims.gpus` or `gpu.hanse.dev/h100`.
                      */
                     project?: {
                         [key: string]: string;
@@ -2456,6 +2456,11 @@ export interface components {
                     /** @description Type of the condition, in CamelCase. */
                     type: string;
                 }[];
+                /**
+                 * @description Its limit `default-gpu-quota` when `spec.allowedNodeTypes` was set. It applies as the quota `nodeclaims.gpus`,
+                 *     unless `spec.quotas` limits the GPUs of machines.
+                 */
+                defaultGpuQuota?: number;
                 /** @description Set if it was restored after a deletion. */
                 deletion?: {
                     /**
@@ -3769,7 +3774,7 @@ export interface components {
                 teams?: string[];
             };
         };
-        /** @description A tenant cluster in a project. `spec.clusterRef` is its first host and is immutable, and `status.placement` has the current one. With `?extended=true`, responses include what the caller may do with it. */
+        /** @description A tenant cluster in a project. `spec.clusterRef` is its first host and is immutable, and `status.placement` has the current one. With `?extended=true`, responses include what the caller may do with it. With `?extended=live`, a get or a list also says what it survives. */
         "sh.loft.management.v1.VirtualClusterInstance": {
             /** @description Group and version of this object. */
             apiVersion?: string;
@@ -4148,7 +4153,7 @@ export interface components {
                      * @description Time at which they were generated.
                      */
                     createdAt?: string;
-                    /** @description Value of `status.requestedCredentials.number` when they were generated. */
+                    /** @description Number of the latest request in `status.requestedCredentials` that they answer. */
                     request?: number;
                 };
                 /**
@@ -4281,6 +4286,11 @@ export interface components {
                 keyRotation?: {
                     /** @description The failure that holds it up. */
                     error?: string;
+                    /**
+                     * Format: date-time
+                     * @description End of the grace period of the previous certificates and tokens, once it has begun.
+                     */
+                    gracePeriodEnd?: string;
                     /** @description What it is doing or waiting for. */
                     message?: string;
                     /**
@@ -4429,7 +4439,9 @@ export interface components {
                 requestedCredentials?: {
                     /** @description Number of the latest request that had `spec.compromised`. */
                     compromised?: number;
-                    /** @description Its `spec.gracePeriodSeconds`. */
+                    /** @description Number of the latest request whose caller has confirmed that it ends a grace period. */
+                    endsGracePeriod?: number;
+                    /** @description The longest `spec.gracePeriodSeconds` of those that have not been answered. */
                     gracePeriodSeconds?: number;
                     /** @description Number of the latest request. */
                     number?: number;
@@ -4760,6 +4772,8 @@ export interface components {
                         /** @description Limit on that number, or 0 if there is none. */
                         maxKeys?: number;
                     };
+                    /** @description True if a vCluster has volume claims, which tie it to its host. Absent under the other runtimes. */
+                    hasVolumeClaims?: boolean;
                     /** @description All objects apart from Events. */
                     objects?: {
                         /** @description Size of the current keys and values. */
@@ -4771,6 +4785,28 @@ export interface components {
                         /** @description Limit on that number, or 0 if there is none. */
                         maxKeys?: number;
                     };
+                };
+                /** @description Which failures it survives, and its last backup. Computed for a get or a list with `?extended=live`. */
+                survival?: {
+                    /** @description What `level` does not cover, as sentences. */
+                    caveats?: string[];
+                    /**
+                     * Format: date-time
+                     * @description Time of its newest snapshot, or of the newest scheduled backup if that has it. Absent if there is neither.
+                     */
+                    lastBackup?: string;
+                    /**
+                     * @description What its Kubernetes API survives.
+                     * @enum {string}
+                     */
+                    level?: "Unknown" | "Nothing" | "Server" | "Region";
+                    /**
+                     * @description What its stored objects survive, even if no host could serve them. It is never below `level`.
+                     * @enum {string}
+                     */
+                    objects?: "Unknown" | "Nothing" | "Server" | "Region";
+                    /** @description Reason why `level` is not higher, or not known. */
+                    reason?: string;
                 };
                 /** @description Version to which the tenant cluster is being upgraded. Empty if it runs the requested one. */
                 targetKubernetesVersion?: string;
@@ -5583,7 +5619,7 @@ export interface components {
             /** @description Observed state. */
             status?: Record<string, unknown>;
         };
-        /** @description When the installation and its regional store groups are backed up, and for how long the backups are kept. Its name is `default`. Without it, no backups are taken or deleted. */
+        /** @description When the installation and its regional store groups are backed up, and for how long the backups are kept. It also has the default schedule of snapshots. Its name is `default`, and a new installation starts with it. Without it, no backups or default snapshots are taken or deleted. */
         "dev.hanse.v1.BackupSchedule": {
             /** @description Group and version of this object. */
             apiVersion?: string;
@@ -5602,6 +5638,13 @@ export interface components {
                 retentionDays?: number;
                 /** @description Cron expression with five fields. The default is `0 3 * * *`. */
                 schedule?: string;
+                /** @description Number of days that those snapshots cover, from 1 to 3650. The default is 7. */
+                snapshotDays?: number;
+                /**
+                 * @description Hours between the snapshots of a tenant cluster that has no schedule of its own: 1, 2, 3, 4, 6, 8, 12 or 24, or
+                 *     0 for none. The default is 24.
+                 */
+                snapshotHours?: number;
                 /** @description IANA time zone of the schedule. The default is UTC. */
                 timezone?: string;
             };
@@ -6481,9 +6524,7 @@ export interface components {
                 class?: "Regional" | "MultiRegion";
                 /** @description Server in another region that keeps a copy of a regional group. Writes do not wait for it. */
                 learner?: string;
-                /** @description Set it to make the learner the only voter of a group without quorum. Writes that the learner lacks are lost. */
-                promoteLearner?: boolean;
-                /** @description Region of the voters, or of the leader of a multi-region group. Only a promotion changes it. */
+                /** @description Region of the voters, or of the leader of a multi-region group. Only a repair changes it. */
                 region?: string;
                 /** @description Servers that vote in a regional group. The default is up to three servers of the region. */
                 voters?: string[];
@@ -6501,6 +6542,8 @@ export interface components {
                 established?: boolean;
                 /** @description Raft node ID of the server that creates the group. */
                 founder?: number;
+                /** @description Generation of the Raft group. Each repair begins a later one. */
+                generation?: number;
                 /** @description ID of the Raft group, or 0 until it has one. It is never reused. */
                 id?: number;
                 /** @description Server that leads it. */
@@ -6533,14 +6576,54 @@ export interface components {
                 }[];
                 /** @description Reason why it is not ready, or that it waits for a restore. */
                 message?: string;
-                /** @description Raft node ID of the learner that was promoted last. */
-                promoted?: number;
-                /** @description Number of times that a learner was promoted. */
-                promotions?: number;
                 /** @description True if it is established, and has a leader and a quorum. */
                 ready?: boolean;
                 /** @description True if it has enough voters to keep its quorum without one of them. */
                 redundant?: boolean;
+                /** @description The latest repair. */
+                repair?: {
+                    /** @description Names of the backups that this repair and earlier ones have found damaged. Plans skip them. */
+                    damagedBackups?: string[];
+                    /** @description What it waits for, why it has failed, or what it has left undone. */
+                    message?: string;
+                    /** @description Server that the request has named, if any. */
+                    on?: string;
+                    /**
+                     * @description Current phase.
+                     * @enum {string}
+                     */
+                    phase?: "Requested" | "Starting" | "Restoring" | "Completed" | "Failed";
+                    /** @description The plan that was confirmed. */
+                    plan?: {
+                        /** @description Name of the scheduled backup from which the tenant clusters without data are restored, if there is one. */
+                        backup?: string;
+                        /** @description Identifies the source and the servers. A request must repeat it. */
+                        code?: string;
+                        /** @description True if the group continues from the replica of that server. Otherwise it starts without data. */
+                        fromReplica?: boolean;
+                        /** @description The generation that it begins. */
+                        generation?: number;
+                        /** @description Its learner afterwards, if it keeps it. */
+                        learner?: string;
+                        /** @description Descriptions of what is lost. */
+                        losses?: string[];
+                        /** @description Region of the group afterwards. */
+                        region?: string;
+                        /** @description Server that begins it. */
+                        server?: string;
+                        /** @description Raft node ID of that server. */
+                        serverId?: number;
+                        /** @description Description of the data from which the group continues. */
+                        source?: string;
+                        /** @description Its voters afterwards. */
+                        voters?: string[];
+                    };
+                    /**
+                     * Format: date-time
+                     * @description Time of the request.
+                     */
+                    requestedAt?: string;
+                };
                 /**
                  * @description Set while tenant clusters in it wait for a restore: the command that restores all of them, or the first one if
                  *     the group also has others.
@@ -6592,6 +6675,8 @@ export interface components {
                 bytes?: number;
                 /** @description DNS domain of the tenant cluster's Services, if it has private nodes. */
                 clusterDomain?: string;
+                /** @description True if the installation's default schedule took it. The default retention deletes no other snapshots. */
+                defaultSchedule?: boolean;
                 /** @description Why its deletion has not finished, once an attempt to delete its file has failed. */
                 deletionError?: string;
                 /**
@@ -6606,8 +6691,6 @@ export interface components {
                 expiresUptimeSeconds?: number;
                 /** @description Location, checksum and sealed key of the file, once it has completed. */
                 file?: {
-                    /** @description Identifies the directory that the file was written to. It is empty for a bucket. */
-                    directoryId?: string;
                     /** @description Path below the directory or the bucket's prefix. */
                     path?: string;
                     /** @description The file's key, encrypted with the installation's key and bound to the path, size and checksum. */
