@@ -337,6 +337,8 @@ mod tests {
             let inventory = copies::inventory(new.as_ref(), &[2, 3, 4].map(GroupId)).unwrap();
             assert_eq!(inventory.complete, ["shop"]);
             assert_eq!(inventory.closed, ["bank"]);
+            let of_group = copies::inventory(new.as_ref(), &[GroupId(4)]).unwrap();
+            assert!(of_group.revision > 0 && inventory.revision == 0);
             assert_eq!(tenant_stores(new.as_ref()).unwrap()[1].1.spec.group, Some(2));
         }
     }

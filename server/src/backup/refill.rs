@@ -39,9 +39,10 @@ impl GroupBackups {
 
     /// Returns the newest complete backups of the group `name`, which is in `region`.
     pub(crate) async fn newest(&self, name: &str, region: &str) -> Result<Vec<OfferedBackup>, StorageError> {
-        let all = self.catalog(name, region).await?.backups();
-        let complete = all.into_iter().rev().filter(backups::Backup::is_complete);
+        let catalog = self.catalog(name, region).await?;
+        let complete = catalog.backups().into_iter().rev().filter(backups::Backup::is_complete);
         let offered = complete.map(|backup| OfferedBackup {
+            revision: catalog.revision_of(&backup.name),
             name: backup.name,
             time: backup.time,
         });

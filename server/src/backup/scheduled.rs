@@ -390,6 +390,7 @@ impl ScheduledBackups {
             tenants: started.inventory.complete,
             missing: missing.iter().map(|tenant| closed::full_name(tenant)).collect(),
             region: bound_after.or(bound_before),
+            revision: started.inventory.revision,
         };
 
         let backup = catalog

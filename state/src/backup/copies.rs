@@ -88,6 +88,8 @@ pub struct Inventory {
     pub complete: Vec<String>,
     /// Those that are closed until a restore completes.
     pub closed: Vec<String>,
+    /// The store revision, if the backup has only one group. Otherwise 0.
+    pub revision: i64,
 }
 
 /// Returns what a backup of `groups` would contain.
@@ -97,6 +99,10 @@ pub struct Inventory {
 /// Returns an error if the engine cannot be read.
 pub fn inventory(view: &dyn Reader, groups: &[GroupId]) -> Result<Inventory, BackupError> {
     let mut inventory = Inventory::default();
+    if let [group] = groups {
+        inventory.revision = group_head(view, *group)?.revision;
+    }
+
     for (tenant, copy) in newest(view, groups)? {
         let Some(copy) = copy.filter(|copy| copy.is_live && !tenant.is_empty()) else {
             continue;

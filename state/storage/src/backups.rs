@@ -33,6 +33,8 @@ pub struct Contents {
     pub missing: Vec<String>,
     /// Region that it must never leave, because a project in it is bound to regions. Its name ends with that region.
     pub region: Option<String>,
+    /// The store revision of its regional store group, or 0 in a backup of the installation.
+    pub revision: i64,
 }
 
 /// The sealed part of a manifest.
@@ -142,6 +144,12 @@ impl Catalog {
     pub fn tenants_of(&self, name: &str) -> &[String] {
         let found = self.entries.iter().find(|entry| entry.backup.name == name);
         found.map_or(&[], |entry| &entry.description.contents.tenants)
+    }
+
+    /// Returns the [`Contents::revision`] of the backup `name`, or 0 if it does not exist.
+    pub fn revision_of(&self, name: &str) -> i64 {
+        let found = self.entries.iter().find(|entry| entry.backup.name == name);
+        found.map_or(0, |entry| entry.description.contents.revision)
     }
 
     /// Reads the newest complete backup to its end, unless that was done since the catalog was read. If it is damaged,

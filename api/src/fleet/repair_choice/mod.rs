@@ -62,6 +62,8 @@ pub struct OfferedBackup {
     pub name: String,
     /// Time at which it was taken.
     pub time: Timestamp,
+    /// Store revision of the group in it. A later generation has higher revisions.
+    pub revision: i64,
 }
 
 /// The reason why a store group is not repaired, with the remedy.
@@ -137,7 +139,8 @@ pub fn plan(
 
     let backup = newest_backup(group, &candidates);
     let backup_time = backup.as_ref().map(|backup| backup.data.time);
-    let replica = replica.filter(|replica| replica.data.last_write >= backup_time);
+    let backup_revision = backup.as_ref().map_or(0, |backup| backup.data.revision);
+    let replica = replica.filter(|replica| replica.data.revision >= backup_revision);
     let holders = [replica.as_ref().map(|one| one.by), backup.as_ref().map(|one| one.by)];
     let server = holders.into_iter().flatten().next().unwrap_or(first);
 
@@ -269,7 +272,9 @@ fn newest_backup<'a>(group: &StoreGroup, candidates: &[&'a RepairOffer]) -> Opti
             }
         }
     }
-    backups.into_iter().min_by_key(|backup| Reverse(backup.data.time))
+    backups
+        .into_iter()
+        .min_by_key(|backup| Reverse((backup.data.revision, backup.data.time)))
 }
 
 /// Adds the source to `plan`, and the data that it lacks.

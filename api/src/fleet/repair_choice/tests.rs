@@ -16,7 +16,7 @@ fn second(number: &str) -> Timestamp {
     Timestamp::from_millis(number.parse::<i64>().unwrap() * 1000)
 }
 
-/// Parses offers such as `eu-1:r7:b5`: a replica whose last entry is from second 7, and a backup from second 5.
+/// Parses offers such as `eu-1:r7:b5`: a replica at revision 7, and a backup at revision 5, each from that second.
 fn offers(text: &str) -> Vec<RepairOffer> {
     text.split(' ').map(offer).collect()
 }
@@ -35,6 +35,7 @@ fn offer(text: &str) -> RepairOffer {
         if let Some(number) = part.strip_prefix('r') {
             offer.replica = Some(OfferedReplica {
                 index: number.parse().unwrap(),
+                revision: number.parse().unwrap(),
                 last_write: Some(second(number)),
                 voter_sets: vec![[1, 2, 3].into()],
                 ..OfferedReplica::default()
@@ -43,6 +44,7 @@ fn offer(text: &str) -> RepairOffer {
             offer.backups.push(OfferedBackup {
                 name: part.to_owned(),
                 time: second(&part[1..]),
+                revision: part[1..].parse().unwrap(),
             });
         }
     }
@@ -81,6 +83,23 @@ fn newest_data_is_chosen_and_the_group_stays_in_its_region() {
         let actual = format!("{} {source} [{}] {voters} [{}]", plan.server, plan.backup, plan.learner);
         assert_eq!(actual, expected, "{servers}");
         assert!(voters.starts_with(&plan.region), "{servers}");
+    }
+}
+
+#[test]
+fn revision_and_not_time_decides_between_a_replica_and_a_backup() {
+    for (case, servers, taken_at, from_replica) in [
+        ("an idle group", "eu-2:r7:b7", "900", true),
+        ("a clock that was behind", "eu-2:r7:b8", "1", false),
+    ] {
+        let mut offers = offers(servers);
+        offers[0].backups[0].time = second(taken_at);
+
+        assert_eq!(
+            unbound(&group(), &offers, "").unwrap().from_replica,
+            from_replica,
+            "{case}"
+        );
     }
 }
 
