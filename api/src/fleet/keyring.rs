@@ -2,6 +2,7 @@
 
 use crate::Timestamp;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Path of the endpoint. `GET` returns a [`KeyringStatus`]. `POST` with `?step=NAME&generation=N` takes a
 /// [`KeyringStep`], and `&force=true` lets it leave agents and nodes behind, or delete a key that is still needed.
@@ -86,6 +87,9 @@ pub struct KeyDependent {
 pub struct Retirement {
     /// Time after which no new snapshot or backup needs the key.
     pub time: Timestamp,
+    /// Seconds until the key may be deleted. See [`Self::WAIT`].
+    #[serde(default)]
+    pub wait_seconds: u64,
     /// Number of dependents. A file that needs several keys counts only for the oldest.
     pub dependent_count: usize,
     /// The first [`Self::MAX_DEPENDENTS`] of them.
@@ -95,6 +99,14 @@ pub struct Retirement {
 impl Retirement {
     /// Maximum number of dependents that are listed.
     pub const MAX_DEPENDENTS: usize = 1000;
+    /// Time after the retirement in which a write with the key may still commit, unseen by any search. A request takes
+    /// at most a minute, and the rest allows for its last Raft proposal and for the skew of the servers' clocks.
+    pub const WAIT: Duration = Duration::from_secs(120);
+
+    /// Returns the seconds until a key that was retired at `time` may be deleted.
+    pub fn seconds_left(time: Timestamp, now: Timestamp) -> u64 {
+        Self::WAIT.as_secs().saturating_sub(now.since(time).as_secs())
+    }
 }
 
 /// The progress of resealing the store with the active encryption key.
@@ -182,5 +194,22 @@ impl KeyringStatus {
     pub fn servers_in(&self, state: ServerKeyState) -> Vec<&str> {
         let matching = self.servers.iter().filter(|server| server.state == state);
         matching.map(|server| server.name.as_str()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retired_key_outlasts_every_write_in_flight() {
+        let retired = Timestamp::from_millis(10_000);
+        for (now, expected) in [(0, 120), (10_000, 120), (129_999, 1), (130_000, 0), (900_000, 0)] {
+            assert_eq!(
+                Retirement::seconds_left(retired, Timestamp::from_millis(now)),
+                expected,
+                "{now}"
+            );
+        }
     }
 }

@@ -3,7 +3,7 @@
 use super::client::Client;
 use super::network;
 use super::state::{REGIONS, fleet};
-use crate::world::{HOSTS, step_start};
+use crate::world::HOSTS;
 use anyhow::{Context as _, Result, ensure};
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 use hanse_api::fleet::keyring::{KEYRING_PATH, KeyRole, KeyringStatus, KeyringStep, ServerKeyState};
@@ -16,15 +16,9 @@ use hanse_state::pb::{KeyValue, RangeRequest};
 use hanse_state::sealed::MAGIC;
 use hanse_state::{Access, GroupId, Store as _};
 use serde_json::Value;
-use std::time::Duration;
-use tokio::time::sleep;
 
 /// Number of keys from which [`rotate`] adds none. Each takes a search of all rows to delete.
 const MAX_KEYS: usize = 4;
-/// Time after healing within which every commit that a fault has delayed is made.
-const SETTLING_TIME: Duration = Duration::from_secs(4);
-/// Maximum time for which the operator waits for that.
-const MAX_WAIT: Duration = Duration::from_secs(20);
 const OPERATOR: Client = Client::operator(0);
 
 async fn read_status(operator: Client) -> Result<KeyringStatus> {
@@ -54,23 +48,8 @@ pub(super) async fn rotate(operator: Client) -> Result<()> {
     Ok(())
 }
 
-/// Returns true if no fault can still hold a commit.
-fn has_settled() -> bool {
-    let healed_at = fleet(|fleet| fleet.healed_at);
-    healed_at.is_some_and(|time| time + SETTLING_TIME <= step_start())
-}
-
-/// Deletes the oldest seal key once the faults have healed. With `force`, snapshots may still need it.
-pub(super) async fn delete_after_healing(operator: Client, force: bool) -> Result<()> {
-    let status = read_status(operator).await?;
-    ensure!(status.encryption_keys.len() > 1, "there is only one seal key");
-
-    let deadline = step_start() + MAX_WAIT;
-    while !has_settled() {
-        ensure!(step_start() < deadline, "the faults do not end");
-        sleep(Duration::from_millis(250)).await;
-    }
-
+/// Deletes the oldest seal key, whatever the faults hold. With `force`, snapshots may still need it.
+pub(super) async fn delete(operator: Client, force: bool) -> Result<()> {
     let status = read_status(operator).await?;
     delete_oldest(operator, &status, force).await.map(drop)
 }
@@ -84,8 +63,6 @@ async fn delete_oldest(operator: Client, status: &KeyringStatus, force: bool) ->
         status.resealing,
         status.servers
     );
-    // No search finds a value that is sealed but not committed (docs/design/keys.md#limits).
-    ensure!(has_settled(), "a commit with the oldest seal key may still be held");
 
     take_step(operator, KeyringStep::DeleteEncryptionKey, status.generation, force).await
 }

@@ -403,7 +403,7 @@ async fn rotate_seal_key(step: Step) -> Result<()> {
 }
 
 async fn delete_seal_key(step: Step) -> Result<()> {
-    keyring::delete_after_healing(step.operator(), step.flag()).await
+    keyring::delete(step.operator(), step.flag()).await
 }
 
 /// Revokes the agent of the tenant cluster's host, or of any host. That host is lost until the next [`HEAL`].

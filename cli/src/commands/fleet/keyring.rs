@@ -35,7 +35,7 @@ pub(crate) enum KeyringCommand {
     },
     /// Encrypt all secrets with a new key, and retire the current one (it still decrypts older backups)
     RotateEncryptionKey(TimeoutArgs),
-    /// Delete the oldest retired encryption key from all servers
+    /// Delete the oldest retired encryption key from all servers, at the earliest two minutes after its retirement
     DeleteEncryptionKey {
         /// ID of the key, from `hanse server keyring get`
         id: String,
@@ -98,6 +98,7 @@ pub(crate) async fn keyring(app: &App, command: &KeyringCommand) -> Result<()> {
         } => {
             let status = fetch(app).await?;
             confirm.show_and_ask(app, &deletion_warning(&status, id, *force)?, "key", id)?;
+            wait_for_writes(app, id, *force, timeout.timeout).await?;
             take_step(
                 app,
                 KeyringStep::DeleteEncryptionKey,
@@ -146,6 +147,26 @@ fn deletion_warning(status: &KeyringStatus, id: &str, force: bool) -> Result<Str
         ));
     }
     Ok(warning)
+}
+
+/// Waits until no write with the key `id` can be in flight, unless the servers would reject its deletion anyway.
+async fn wait_for_writes(app: &App, id: &str, force: bool, timeout: Duration) -> Result<()> {
+    let mut step = Step::start(app.output, &app.clock, "wait for writes with the key");
+    let message = |waited: &str, reason: &str| format!("the key is not deleted after {waited}: {reason}");
+    let has_waited = async || -> Result<Progress<()>> {
+        let key = fetch(app).await?.encryption_keys.into_iter().find(|key| key.id == id);
+        let retirement = key.and_then(|key| key.retirement);
+        let is_early = retirement.is_some_and(|it| it.wait_seconds > 0 && (force || it.dependent_count == 0));
+        Ok(if is_early {
+            Progress::Polling("it was retired less than two minutes ago".to_owned())
+        } else {
+            Progress::Done(())
+        })
+    };
+
+    Wait::new(&mut step, timeout, message).poll(has_waited).await?;
+    step.done("");
+    Ok(())
 }
 
 /// Returns a line for each of the first dependents of `key`.

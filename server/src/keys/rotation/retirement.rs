@@ -122,9 +122,11 @@ impl KeyRotation {
                 "the store still needs the key {name}; see `hanse server keyring get`"
             ))
         };
-        if !Record::read_local(&self.objects).await?.retired.contains_key(&name) {
+        let Some(retired_at) = Record::read_local(&self.objects).await?.retired.remove(&name) else {
             return unretired();
-        }
+        };
+        // The round must begin after the last write with the key has ended.
+        let seconds_left = Retirement::seconds_left(retired_at, self.clock.wall());
 
         // Old values may have returned since, for example with a repair from a replica that was behind.
         let resealing = Resealing::new(&self.resealer, &oldest);
@@ -140,7 +142,7 @@ impl KeyRotation {
             record.leftovers.extend(resealing.leftovers());
         };
         let (record, revision) = Record::update(&self.objects, &note).await?;
-        if !record.retired.contains_key(&name) {
+        if record.retired.get(&name) != Some(&retired_at) {
             return unretired();
         }
 
@@ -149,6 +151,11 @@ impl KeyRotation {
             return reject(format!(
                 "{count} snapshot(s), backup(s) or object(s) still need the key {name} (see `hanse server keyring \
                  get`); delete them or let them expire, or use --force to make them unreadable"
+            ));
+        }
+        if seconds_left > 0 {
+            return reject(format!(
+                "a write with the key {name} may still be in flight; try again in {seconds_left} s"
             ));
         }
 
@@ -187,6 +194,7 @@ impl KeyRotation {
             key.role = KeyRole::Retired;
             key.retirement = Some(Retirement {
                 time: *time,
+                wait_seconds: Retirement::seconds_left(*time, self.clock.wall()),
                 dependent_count,
                 dependents,
             });
