@@ -410,6 +410,7 @@ fn recovery_leaves_a_group_on_another_survivor_intact() -> Result<()> {
 
     let output = site.run("hanse server recover --yes --config h/regions/us/server.toml 2>&1")?;
     ensure!(output.contains("keeps eu-2") && !output.contains("repair"), "{output}");
+    ensure!(output.contains("tenant clusters are revoked"), "{output}");
     step(&site, "start us")?;
     site.wait_for("hanse server list | grep 'eu-2 .*Online'")?;
 

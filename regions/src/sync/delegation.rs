@@ -187,7 +187,7 @@ impl Reconciler for Delegations {
         if is_void {
             // The region may have moved it to another host unobserved.
             store.spec.epochs.advance_after_loss(ctx.clock.wall());
-            let message = "its region was written off or restored, so its service account tokens and client \
+            let message = "after a write-off, repair, recovery or restore, its service account tokens and client \
                 certificates are revoked; create new ones, and check its node providers for machines without a claim";
             notices.push(Notice::warning("RegionalStateLost", message));
         }
@@ -209,7 +209,8 @@ impl Reconciler for Delegations {
                 tenant.status.requests.settle();
 
                 // The region may have recorded holders, and missed cut-offs.
-                let cut_off = CredentialsChange::cut_off(ctx.clock.wall(), "its region was written off or restored");
+                let reason = "its region was written off, or the installation was recovered or restored";
+                let cut_off = CredentialsChange::cut_off(ctx.clock.wall(), reason);
                 tenant.status.issued_credentials.apply(&cut_off);
 
                 // The region may have seen it in use until now, so its limits on inactivity start again.

@@ -45,9 +45,11 @@ pub(super) async fn recover(app: &App, args: &RecoverArgs) -> Result<()> {
 
     let warning = format!(
         "this permanently removes the servers that do not respond, and loses the writes that {name} has not received; \
-         make sure that they are destroyed or switched off, and not merely unreachable"
+         make sure that they are destroyed or switched off, and not merely unreachable. All tenant control planes \
+         restart. A regional store group that has its quorum keeps its data, but the service account tokens and client \
+         certificates of its tenant clusters are revoked, because the record of who has them may be lost"
     );
-    args.confirm.ask(app, &warning, "server", &name)?;
+    args.confirm.show_and_ask(app, &warning, "server", &name)?;
 
     let step = Step::start(app.output, &app.clock, "recover");
     let warnings = survivor.recover(&plan, &app.clock, &app.rng).await.map_err(failed)?;
