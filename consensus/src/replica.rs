@@ -10,7 +10,7 @@ use hanse_base::BoxError;
 use hanse_base::shutdown::Phase;
 use hanse_base::supervisor::{Supervisor, TaskKind};
 use parking_lot::RwLock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -77,6 +77,8 @@ impl ReplicaTasks {
 pub(crate) struct Replicas {
     running: RwLock<BTreeMap<GroupId, Arc<Replica>>>,
     pub(crate) desired: watch::Sender<DesiredGroups>,
+    /// See [`crate::Node::set_written_off`].
+    pub(crate) written_off: RwLock<BTreeSet<GroupId>>,
 }
 
 impl Replicas {

@@ -57,6 +57,11 @@ impl RegionalRegistrySpec {
         self.generation = now.as_millis().unsigned_abs().max(self.generation + 1);
         self.holder = 0;
     }
+
+    /// Returns true if the group has had no contact in this generation, as after a write-off.
+    pub const fn is_void(&self) -> bool {
+        self.holder == 0
+    }
 }
 
 /// The heartbeat of the [`RegionalRegistry`] with the same name. Only the management group has it.

@@ -7,7 +7,7 @@
 //! could cost a lagging group its quorum.
 //!
 //! No change waits for a group with named members, so that its failure affects only itself. Instead, a server cannot be
-//! removed while such a group needs its vote.
+//! removed while such a group needs its vote, unless it is down and the group is written off.
 
 use crate::codec::{self, pb};
 use crate::election::transfer::transfer_leadership_to;
@@ -252,6 +252,12 @@ impl MembershipManager {
         }
 
         let replies = self.fetch_replies().await;
+        // Otherwise a lost voter would keep its address from the new server that the group's repair needs.
+        if replies.iter().all(|reply| reply.id != id) {
+            let written_off = self.local_status.replicas.written_off.read();
+            specs.retain(|group, _| !written_off.contains(group));
+        }
+
         let statuses = group_statuses(&replies);
         for spec in specs.into_values() {
             let voters: BTreeSet<NodeId> = match statuses.get(&spec.id) {

@@ -88,6 +88,11 @@ impl Node {
         });
     }
 
+    /// Sets the groups that an administrator has given up. Their voters can be removed if they do not respond.
+    pub fn set_written_off(&self, groups: BTreeSet<GroupId>) {
+        *self.inner.replicas.written_off.write() = groups;
+    }
+
     /// Subscribes to the stores of the local replicas. A new replica is listed once it has applied its own addition to
     /// the group. If a replica is restarted, a new store replaces the old one.
     pub fn stores(&self) -> watch::Receiver<BTreeMap<GroupId, Arc<ReplicatedStore>>> {

@@ -2,8 +2,9 @@
 
 use crate::backup::ownership;
 use crate::changes::Changes;
+use hanse_api::fleet::RegionalRegistry;
 use hanse_api::fleet::store_group::{BUILT_IN_ID, IDS_NAME, StoreGroup, StoreGroupIds};
-use hanse_api::kinds::{STORE_GROUP_IDS, STORE_GROUPS};
+use hanse_api::kinds::{REGIONAL_REGISTRIES, STORE_GROUP_IDS, STORE_GROUPS};
 use hanse_base::clock::SharedClock;
 use hanse_base::supervisor::error_chain;
 use hanse_consensus::{GroupId, GroupMembers, GroupSpec, Node};
@@ -71,7 +72,8 @@ impl StoreGroups {
     }
 
     async fn follow(&self, sender: watch::Sender<Vec<Stored<StoreGroup>>>) {
-        let mut changes = Changes::new(&self.objects, &self.clock, &[STORE_GROUPS, STORE_GROUP_IDS]);
+        let kinds = [STORE_GROUPS, STORE_GROUP_IDS, REGIONAL_REGISTRIES];
+        let mut changes = Changes::new(&self.objects, &self.clock, &kinds);
         loop {
             match self.hand_over().await {
                 Ok(groups) => {
@@ -94,6 +96,11 @@ impl StoreGroups {
         let removed = (0..=ids.last).filter(|id| ids.is_removed(*id)).map(GroupId);
         let specs = groups.iter().map(|group| spec_of(group));
         self.node.set_groups(specs.collect(), removed.collect());
+
+        let is_void = |registry: &RegionalRegistry| registry.spec.is_void();
+        let registries = self.objects.api().local().select(is_void).await?;
+        let written_off = registries.iter().map(|registry| GroupId(registry.spec.group));
+        self.node.set_written_off(written_off.collect());
         Ok(groups)
     }
 

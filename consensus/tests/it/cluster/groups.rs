@@ -156,6 +156,39 @@ async fn group_moves_between_servers_and_keeps_the_one_that_it_needs() {
 }
 
 #[tokio::test]
+async fn only_voter_is_removed_only_if_it_is_down_and_its_group_is_written_off() {
+    let mut cluster = Cluster::start(3, false, short_elections()).await;
+    create(&cluster, &spec(named(&[3], None), 3)).await;
+    wait_for_acknowledged(&cluster, 1, &[1, 2, 3]).await;
+
+    let write_off = |cluster: &Cluster, groups: &[GroupId]| {
+        for process in cluster.processes.values() {
+            process.node.set_written_off(groups.iter().copied().collect());
+        }
+    };
+    let is_needed = |error: ConsensusError| {
+        matches!(
+            error,
+            ConsensusError::ChangeRejected(MembershipRejection::NeededByGroup { .. })
+        )
+    };
+
+    write_off(&cluster, &[GROUP]);
+    assert!(is_needed(
+        change(&cluster, 1, MembershipChange::Remove(3)).await.unwrap_err()
+    ));
+
+    write_off(&cluster, &[]);
+    cluster.kill(3);
+    assert!(is_needed(
+        change(&cluster, 1, MembershipChange::Remove(3)).await.unwrap_err()
+    ));
+
+    write_off(&cluster, &[GROUP]);
+    change(&cluster, 1, MembershipChange::Remove(3)).await.unwrap();
+}
+
+#[tokio::test]
 async fn founder_that_lost_its_data_rejoins_its_group() {
     let mut cluster = Cluster::start(3, false, short_elections()).await;
     let spec = spec(named(&[1, 2, 3], None), 3);
