@@ -16,6 +16,7 @@ pub mod placement_status;
 pub mod quorum;
 pub mod region;
 pub mod repair_choice;
+pub mod replacement;
 pub mod requests;
 pub mod residency;
 pub mod server;

@@ -8,6 +8,12 @@ use serde::{Deserialize, Serialize};
 /// A server.
 pub type Server = Object<ServerSpec, ServerStatus>;
 
+/// Returns the command that joins a server to the installation at `url`.
+pub fn join_command(url: &str, region: Option<&str>) -> String {
+    let region = region.unwrap_or("REGION");
+    format!("hanse server join {url} --region {region} --address HOST --install")
+}
+
 /// Identity and addresses of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]

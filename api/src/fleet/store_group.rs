@@ -207,6 +207,23 @@ pub fn begin_repair(group: &mut StoreGroup) {
     group.metadata.generation += 1;
 }
 
+/// Returns true if a repair of `group` has been requested, and has the `servers` that it needs to finish. Both must
+/// have their live status.
+pub fn is_repair_underway<'a>(group: &StoreGroup, servers: impl IntoIterator<Item = &'a Server>) -> bool {
+    let Some(repair) = group.status.active_repair() else {
+        return false;
+    };
+    if repair.phase == RepairPhase::Restoring {
+        return group.status.ready;
+    }
+
+    let online = Vec::from_iter(servers.into_iter().filter(|server| server.status.online));
+    let plan = &repair.plan;
+    let has_server = online.iter().any(|server| server.spec.id == plan.server_id);
+    let has_voter = online.iter().any(|server| plan.voters.contains(&server.metadata.name));
+    has_server && has_voter
+}
+
 /// Describes a group without a quorum, with the remedy.
 fn quorum_problem(group: &StoreGroup) -> String {
     let problem = "it has no quorum, or is cut off; start or reconnect its servers";

@@ -39,6 +39,9 @@ pub struct RepairPlan {
     pub backup: String,
     /// Region of the group afterwards.
     pub region: String,
+    /// Its region before, if it leaves that.
+    #[serde(skip_serializing_if = "is_default")]
+    pub former_region: String,
     /// Its voters afterwards.
     pub voters: Vec<String>,
     /// Its learner afterwards, if it keeps it.

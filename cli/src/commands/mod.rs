@@ -121,7 +121,7 @@ pub(crate) enum Command {
     /// Add and remove the Kubernetes clusters that host tenant clusters
     #[command(subcommand)]
     Cluster(fleet::cluster::ClusterCommand),
-    /// List, configure, drain or write off regions
+    /// List, configure, drain or replace regions
     #[command(subcommand)]
     Region(fleet::drain::RegionCommand),
     /// Choose the servers that store the objects of tenant clusters

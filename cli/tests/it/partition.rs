@@ -180,6 +180,44 @@ fn repair_shows_its_plan_and_sends_the_code_only_after_a_confirmation() {
 }
 
 #[test]
+fn replacement_takes_only_confirmed_steps_and_ends_with_the_join_line() {
+    let removal = |server: &str| json!({"removeServer": {"server": server, "id": 2}});
+    for (later_steps, code, expected) in [
+        (json!([]), 0, "server join https://eu:8443 --region us"),
+        (json!([removal("us-2")]), 1, "the plan has changed"),
+    ] {
+        let is_removed = AtomicBool::new(false);
+        let server = Server::start(move |method, _, _| {
+            let steps = if is_removed.fetch_or(method == "DELETE", Ordering::Relaxed) {
+                later_steps.clone()
+            } else {
+                json!([removal("us-1")])
+            };
+            let plan = json!({"steps": steps, "lacksServer": true, "joinUrl": "https://eu:8443"});
+            (200, plan.to_string())
+        });
+        let user = User::new();
+        user.log_in(&server);
+        let deletions = || {
+            server
+                .requests()
+                .iter()
+                .filter(|line| line.starts_with("DELETE"))
+                .count()
+        };
+
+        let preview = user.run(&["region", "replace", "us", "--dry-run"]);
+        let shows_plan = preview.out.contains("- remove server us-1") && preview.out.contains("30 days");
+        assert!(preview.code == 0 && shows_plan, "{preview:?}");
+        assert_eq!((user.run(&["region", "replace", "us"]).code, deletions()), (2, 0));
+
+        let run = user.run(&["region", "replace", "us", "--yes"]);
+        assert_eq!((run.code, deletions()), (code, 1), "{run:?}");
+        assert!((run.out + &run.err).contains(expected), "{expected}");
+    }
+}
+
+#[test]
 fn updates_deletions_and_subresources_show_what_a_revocation_has_not_reached() {
     let header = "warning: 299 hanse-revocation \"region eu has not confirmed this change\"\r\n";
     let server = Server::with_headers(header, |_, _, _| {

@@ -394,6 +394,45 @@ async fn group_without_a_replica_is_repaired_from_its_scheduled_backup() -> Resu
 }
 
 #[test]
+fn lost_region_is_replaced_around_the_join_of_a_server_with_the_same_address() -> Result<()> {
+    let site = Installation::up()?;
+    // The first backup must follow the write.
+    step(&site, "backup schedule --off")?;
+    step(&site, "store-group create eu-local --region eu")?;
+    create_bank(&site)?;
+    write(&site, BANK, "backed-up")?;
+    site.hanse(&["backup", "schedule", LEAP_DAY])?;
+    site.wait_for("(hanse doctor || true) | grep 'backups .*store group eu-local .*Passed'")?;
+    ensure!(step(&site, "region replace eu")?.contains("nothing to do"));
+
+    step(&site, "kill eu")?;
+    wait_for_group(&site, "no contact", |status| status["cutOffSince"].is_string())?;
+    site.wait_for("(hanse doctor || true) | grep 'agents .*hanse region replace eu'")?;
+    let output = step(&site, "region replace eu --yes")?;
+    ensure!(
+        output.contains("server join") && output.contains("eu-local waits"),
+        "{output}"
+    );
+    wait_for_voters(&site, &["ap-1", "us-1"])?;
+
+    let mut server = JoiningServer::new(&site, "eu-2", 1, "eu-2");
+    let token = server.token(&site, "eu")?;
+    server.join_through(&site, &site.url(), &token)?;
+    server.start(&site)?;
+    wait_for_voters(&site, &["ap-1", "eu-2", "us-1"])?;
+
+    step(&site, "region replace eu --yes")?;
+    wait_for_group(&site, "the data of its backup", |status| {
+        let repair = &status["repair"];
+        status["leader"] == "eu-2" && repair["plan"]["backup"].is_string() && repair["message"].is_null()
+    })?;
+    ensure!(step(&site, "region replace eu")?.contains("nothing to do"));
+
+    drop(server);
+    site.finish()
+}
+
+#[test]
 fn recovery_leaves_a_group_on_another_survivor_intact() -> Result<()> {
     let site = Installation::up()?;
     let mut server = join_eu(&site, "eu-2", 4)?;

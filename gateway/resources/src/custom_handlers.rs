@@ -10,7 +10,7 @@ use crate::kinds::access::{access_review, deleted_project, members, scoped_token
 use crate::kinds::confirmation::deletion_plan;
 use crate::kinds::fleet::cluster::agent_revocation;
 use crate::kinds::fleet::placement::{drain, moves};
-use crate::kinds::fleet::{installation, server, store_repair, write_off};
+use crate::kinds::fleet::{installation, replacement, server, store_repair, write_off};
 use crate::kinds::nodes::{token, views};
 use crate::kinds::services::{cost, snapshot_restore};
 use crate::kinds::special::ALL;
@@ -45,6 +45,7 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
         || snapshot_restore::handles(info)
         || views::is_log(info)
         || drain::is_drain_plan(info)
+        || replacement::handles(info)
         || write_off::handles(info)
         || store_repair::handles(info)
         || server::subresources::handles(info)
@@ -227,6 +228,7 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<
         ["clusters", "enrolmenttoken", "create"] => Box::pin(credentials::enrolment_token(context, request)),
         ["clusters", "members", "get"] => Box::pin(members::of_cluster(context, request)),
         ["regions", "drainplan", "get"] => Box::pin(drain::plan(context, request)),
+        ["regions", "replaceplan", "get"] => Box::pin(replacement::get_plan(context, request)),
         ["regions", "writeoff", "create"] => Box::pin(write_off::create(context, request)),
         ["storegroups", "repair", "create"] => Box::pin(store_repair::create(context, request)),
         ["storegroups", "repairplan", "get"] => Box::pin(store_repair::get_plan(context, request)),

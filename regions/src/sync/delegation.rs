@@ -123,7 +123,7 @@ fn report_cut_off(tenant: &mut VirtualClusterInstance) -> Option<Notice> {
     let status = &mut tenant.status;
     if status.store.delegation.is_some_and(|held| held.recalled_at.is_some()) {
         let region = &status.store.region;
-        let message = format!("waiting for region {region}; if it is gone, run `hanse region write-off {region}`");
+        let message = format!("waiting for region {region}; if it is gone, run `hanse region replace {region}`");
         let notice = Notice::warning("RegionCutOff", &message);
         status.reason = "RegionCutOff".to_owned();
         status.message = message;

@@ -10,6 +10,7 @@ use crate::error::ServerError;
 use crate::{VERSION, status};
 use bytes::Bytes;
 use hanse_api::fleet::diagnostics::facts::Port;
+use hanse_api::fleet::replacement::replace_command;
 use hanse_api::fleet::{Cluster, ServerSpec};
 use hanse_base::BoxError;
 use hanse_base::clock::{SharedClock, timeout};
@@ -110,7 +111,8 @@ async fn examine(
         }
         if server.status.address == description.raft {
             let other = server.metadata.name;
-            let remedy = format!("check --address, or first run `hanse server remove {other}`");
+            let command = replace_command(&server.spec.region);
+            let remedy = format!("check --address, or first run `{command}` if that server is lost");
             return Err(format!("the server {other} has the address {}; {remedy}", description.raft).into());
         }
         if server.status.online {

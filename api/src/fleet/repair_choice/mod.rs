@@ -161,6 +161,9 @@ pub fn plan(
         learner: learner.map(|offer| offer.server.clone()).unwrap_or_default(),
         ..RepairPlan::default()
     };
+    if plan.region != spec.region {
+        plan.former_region.clone_from(&spec.region);
+    }
     describe_source(&mut plan, replica.as_ref(), backup_time);
     if backup.is_none() {
         plan.losses.extend(unread_backups(group, first));

@@ -1,5 +1,6 @@
 //! `hanse region`: lists, updates, drains and undrains regions.
 
+use super::replace::{ReplaceArgs, replace};
 use crate::app::App;
 use crate::client::management::path;
 use crate::client::{ManagementClient, Served};
@@ -70,9 +71,15 @@ pub(crate) enum RegionCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Give up a region that is gone for good, and take back its quota allowances and tenant clusters
+    /// Give up the servers and hosts of a region that are lost for good, and repair its store groups
     ///
-    /// A region that is only cut off needs no command: it catches up when it is back.
+    /// It shows its steps and what is lost, and asks. Machines that respond are not touched. Run it again to continue
+    /// after an interruption, or after a new machine has joined.
+    Replace(ReplaceArgs),
+    /// Take back the quota allowances and tenant clusters of a region that is cut off for long, but will return
+    ///
+    /// Without this, a region that is cut off catches up when it is back. If its machines are lost for good, run
+    /// `hanse region replace` instead.
     WriteOff {
         /// Name of the region
         region: String,
@@ -123,6 +130,7 @@ pub(crate) async fn region(app: &App, command: &RegionCommand) -> Result<()> {
             app.output.line(&format!("{region} updated"))
         }
         RegionCommand::EndAutonomy { region, confirm } => super::autonomy::end(app, region, *confirm).await,
+        RegionCommand::Replace(args) => Box::pin(replace(app, args)).await,
         RegionCommand::WriteOff { region, confirm } => super::write_off::write_off(app, region, *confirm).await,
         RegionCommand::Get { name, output } => objects::get::<Region>(app, name, output.output).await,
         RegionCommand::Drain(args) => drain(app, &management, args).await,

@@ -26,6 +26,7 @@ pub(crate) mod load_balancer;
 pub(crate) mod placement_policy;
 #[cfg(feature = "server")]
 pub(crate) mod region;
+mod replace;
 #[cfg(feature = "server")]
 pub(crate) mod restore;
 pub(crate) mod server;

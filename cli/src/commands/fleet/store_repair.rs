@@ -6,6 +6,7 @@ use crate::client::management::percent_encode;
 use crate::confirm::with_losses;
 use crate::output::progress::Step;
 use crate::wait::{Progress, Wait};
+use hanse_api::fleet::store_group::is_repair_underway;
 use hanse_api::fleet::store_repair::{RepairPhase, RepairPlan, RepairRequest, StoreRepair, repair_command};
 use hanse_api::fleet::{Server, StoreGroup};
 use hanse_local::error::{Error, Result};
@@ -58,19 +59,8 @@ async fn send(management: &ManagementClient, name: &str, request: &RepairRequest
 /// Returns true if a repair of the group `name` has been requested, and has the servers that it needs to finish.
 pub(super) async fn is_underway(management: &ManagementClient, name: &str) -> Result<bool> {
     let group = management.api::<StoreGroup>().require(name).await?;
-    let Some(repair) = group.status.active_repair() else {
-        return Ok(false);
-    };
-    if repair.phase == RepairPhase::Restoring {
-        return Ok(group.status.ready);
-    }
-
-    let mut online = management.api::<Server>().list().await?;
-    online.retain(|server| server.status.online);
-    let plan = &repair.plan;
-    let has_server = online.iter().any(|server| server.spec.id == plan.server_id);
-    let has_voter = online.iter().any(|server| plan.voters.contains(&server.metadata.name));
-    Ok(has_server && has_voter)
+    let servers = management.api::<Server>().list().await?;
+    Ok(is_repair_underway(&group, servers.iter().map(|server| &**server)))
 }
 
 /// Shows the progress of the repair of the group `name` until it has ended, and warns of what it has left undone.

@@ -1,11 +1,10 @@
-//! `hanse region write-off`: stops waiting for a region that is gone for good.
+//! `hanse region write-off`: stops waiting for a region that is cut off for long.
 
 use crate::app::App;
 use crate::client::{ManagementClient, Served};
 use crate::confirm::{ConfirmArgs, with_losses};
 use crate::{objects, partition};
 use hanse_api::access::Project;
-use hanse_api::fleet::store_repair::repair_command;
 use hanse_api::fleet::{MigrationPhase, Region, StoreGroup};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -27,14 +26,8 @@ pub(super) async fn write_off(app: &App, name: &str, confirm: ConfirmArgs) -> Re
     let warning = with_losses(&heading, &losses(&management, name).await?);
     confirm.show_and_ask(app, &warning, "region", name)?;
 
-    let groups = cut_off_groups(&management, name).await?;
     let path = format!("{}/writeoff", regions.path(name));
     management.post(path, &serde_json::json!({})).await?;
-    for group in groups {
-        let command = repair_command(group.name());
-        app.output
-            .note(&format!("to get its tenant clusters back, run `{command}`"));
-    }
     app.output.line(&format!("{name} written off"))
 }
 

@@ -264,6 +264,11 @@ async fn only_administrators_write_off_a_region_and_only_without_contact() {
             .await;
     }
     fixture.bob().post(&path, &body).await.fails(403);
+    fixture
+        .put(&hanse_api::kinds::STORE_GROUPS, "", "other", json!({ "region": "eu" }))
+        .await;
+    let other_group = json!({ "spec": { "storeGroup": "other" } });
+    assert_rejected(&admin.post(&path, &other_group).await, 409, "nothing to write off");
     admin.post(&path, &body).await.ok();
 
     let stores = fixture.objects.api::<hanse_api::fleet::TenantStore>().within("p-moves");

@@ -2,7 +2,9 @@
 
 use super::placement::{TENANTS, assert_rejected, edit, start};
 use crate::fixture::Fixture;
-use hanse_api::kinds::{PROJECTS, REGIONS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{
+    CLUSTERS, PROJECTS, REGIONS, RETAINED_STORES, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+};
 use serde_json::{Value, json};
 
 const GROUPS: &str = "/kubernetes/management/apis/hanse.dev/v1/storegroups";
@@ -102,6 +104,32 @@ async fn repair_keeps_the_data_of_a_bound_project_in_its_region() {
     fixture.put(&RETAINED_STORES, "p-default", "bank", store).await;
     assert_rejected(&admin.get(&plan_on("us-1")).await, 409, "residency excludes region us");
     admin.get(&plan_on("eu-1")).await.ok();
+}
+
+#[tokio::test]
+async fn plan_of_a_replacement_has_the_repair_and_the_lost_host() {
+    let fixture = start(|_| {}).await;
+    add_group(&fixture, "eu", 2).await;
+    let admin = fixture.admin();
+    let path = |region: &str| format!("/kubernetes/management/apis/hanse.dev/v1/regions/{region}/replaceplan");
+    fixture.bob().get(&path("eu")).await.fails(403);
+    admin.get(&path("venus")).await.fails(404);
+    assert_eq!(admin.get(&path("ap")).await.ok()["steps"], json!([]));
+
+    let lose = |cluster: &mut Value| cluster["status"] = json!({ "phase": "Initialized" });
+    edit(&fixture, &CLUSTERS, "ap", lose).await;
+    let removal = json!([{ "removeHost": { "host": "ap" } }]);
+    assert_eq!(admin.get(&path("ap")).await.ok()["steps"], removal);
+
+    let place = |tenant: &mut Value| tenant["status"]["placement"]["cluster"] = json!("ap");
+    edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", place).await;
+    super::agents::enrol(&fixture, "ap", "abc").await;
+    let revocation = json!([{ "revokeAgent": { "host": "ap" } }]);
+    assert_eq!(admin.get(&path("ap")).await.ok()["steps"], revocation);
+
+    let code = admin.get(&path("eu")).await.ok()["steps"][0]["repair"]["plan"]["code"].take();
+    let confirmed = json!({ "spec": { "code": code } });
+    admin.post(&format!("{GROUPS}/eu-local/repair"), &confirmed).await.ok();
 }
 
 #[tokio::test]

@@ -55,6 +55,12 @@ async fn revocation_drops_the_keys_that_the_agent_had_and_ends_their_watches() {
     assert_eq!(plan["status"]["tenants"], json!(["default/demo"]));
     assert_eq!(codes(&clients).await, [200, 200]);
 
+    admin
+        .post(&revoke, &json!({ "spec": { "destroyed": true } }))
+        .await
+        .ok();
+    assert_eq!(codes(&clients).await, [200, 200]);
+
     admin.post(&revoke, &json!({})).await.ok();
     assert_eq!(codes(&clients).await, [401, 200]);
     assert_eq!(watch.next().await, None);

@@ -92,9 +92,9 @@ export function RegionDrawer({ health, region, quorum, clusters, onClose }: Regi
     <Drawer opened onClose={close} title={`Region ${health.name}`} size="min(860px, 92vw)">
       <Stack>
         <Facts facts={facts} />
-        {health.state === 'Cut off' && (
-          <Card title="If it is gone for good" description="The command shows what is lost, and asks.">
-            <CodeBlock label="write-off command" code={command('hanse', 'region', 'write-off', health.name)} />
+        {health.state !== 'Healthy' && (
+          <Card title="If its machines are lost for good" description="The command shows what is lost, and asks.">
+            <CodeBlock label="replace command" code={command('hanse', 'region', 'replace', health.name)} />
           </Card>
         )}
         <Card title="Conditions" flush>

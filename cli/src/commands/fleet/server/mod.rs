@@ -19,6 +19,7 @@ use crate::output::table::Table;
 use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
 use hanse_api::Timestamp;
+use hanse_api::fleet::server::join_command;
 use hanse_api::fleet::store_group::BUILT_IN_ID;
 use hanse_api::fleet::{GroupProgress, RaftGroupName, Region, Server};
 use hanse_api::kinds::{REGIONS, SERVERS};
@@ -175,12 +176,6 @@ fn run_subcommand(app: &App, command: &ServerCommand) -> Result<()> {
         ServerCommand::Remove(args) => block_on(remove(app, args)),
         ServerCommand::ReportCompromise(confirm) => block_on(report_compromise(app, *confirm)),
     }
-}
-
-/// Returns the command that joins a server to the installation at `url`.
-fn join_command(url: &str, region: Option<&str>) -> String {
-    let region = region.unwrap_or("REGION");
-    format!("hanse server join {url} --region {region} --address HOST --install")
 }
 
 async fn list_servers(app: &App, format: Format) -> Result<()> {

@@ -52,7 +52,8 @@ impl TypedKind for Clusters {
                 description: "Revokes the cluster's agent. Every server closes its sessions and rejects it until an \
                     agent enrols with a new token. The keys of the tenant clusters that it had are replaced. \
                     `status.tenants` names them, also in a dry run. In an administrator's dry run, `status.lowers` \
-                    says which tenant clusters would survive less.",
+                    says which tenant clusters would survive less. The old keys are rejected at once, or with \
+                    `spec.destroyed` after 30 days.",
             },
             Subresource {
                 name: "enrolmenttoken",

@@ -6,6 +6,7 @@ pub(crate) mod drill;
 pub(crate) mod installation;
 pub(crate) mod placement;
 pub(crate) mod region;
+pub(crate) mod replacement;
 pub(crate) mod residency;
 pub(crate) mod server;
 pub(crate) mod store_group;

@@ -36,6 +36,7 @@ impl TypedKind for Regions {
                     name `-`, each states its own region. The token is shown once. For administrators.",
             },
             super::placement::drain::DRAIN_PLAN,
+            super::replacement::REPLACE_PLAN,
             super::write_off::WRITE_OFF,
         ],
         listing: Listing::Copied,

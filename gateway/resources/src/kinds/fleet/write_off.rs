@@ -3,9 +3,8 @@
 
 use crate::context::Context;
 use crate::request::SpecialRequest;
-use crate::request_schemas::Empty;
 use hanse_api::Timestamp;
-use hanse_api::fleet::{Region, RegionalRegistry, RegistryHeartbeat, TenantStore};
+use hanse_api::fleet::{Region, RegionalRegistry, RegistryHeartbeat, StoreGroup, TenantStore};
 use hanse_api::kinds::REGIONS;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
@@ -13,6 +12,8 @@ use hanse_apiserver::kind::Subresource;
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_auth::authz::is_admin;
 use hanse_state::objects::{ObjectError, Objects, Op, retry_on_conflict};
+use schemars::JsonSchema;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// Discovery information of the subresource.
@@ -22,8 +23,16 @@ pub(crate) const WRITE_OFF: Subresource = Subresource {
     verbs: &["create"],
     description: "Takes the quota allowances and the tenant clusters back from a region that is cut off. Changes of \
         their status and nodes since the last contact are lost. Moves to its store groups are undone, \
-        with any writes that those have accepted. For administrators.",
+        with any writes that those have accepted. `spec.storeGroup` limits it to one group. For administrators.",
 };
+
+/// The `spec` of a request.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+struct WriteOffSpec {
+    /// The only store group to write off. By default, it is all that are cut off.
+    store_group: String,
+}
 
 /// Returns true if the request is for the subresource.
 pub(crate) fn handles(info: &RequestInfo) -> bool {
@@ -36,18 +45,24 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> A
     if !is_admin(request.principal) {
         return Err(Status::new(Reason::Forbidden, "only administrators can write off a region").into());
     }
-    request.spec::<Empty>()?;
+    let spec = request.spec::<WriteOffSpec>()?;
     let region = context.api::<Region>().get(&request.info.name).await?;
-    retry_on_conflict(|| write_off(&context.backend, region.name())).await?;
+    let only = if spec.store_group.is_empty() {
+        None
+    } else {
+        Some(context.api::<StoreGroup>().get(&spec.store_group).await?.status.id)
+    };
+
+    retry_on_conflict(|| write_off(&context.backend, region.name(), only)).await?;
     Ok(json!(region.object))
 }
 
-async fn write_off(backend: &Backend, region: &str) -> Result<i64, ObjectError> {
+async fn write_off(backend: &Backend, region: &str, only: Option<u32>) -> Result<i64, ObjectError> {
     let objects = &backend.objects;
     let now = backend.clock.wall();
     let records = objects
         .api::<RegionalRegistry>()
-        .select(|record| record.spec.region == region)
+        .select(|record| record.spec.region == region && only.is_none_or(|id| id == record.spec.group))
         .await?;
     let problem = if records.is_empty() {
         "has no regional store group, so there is nothing to write off"

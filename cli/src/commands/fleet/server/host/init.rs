@@ -5,11 +5,12 @@ use super::setup::{MIN_SERVERS, ServerDir, SetupArgs, config_text, is_public_nam
 use crate::app::App;
 use crate::client::http::HttpRequest;
 use crate::client::{BaseUrl, HttpClient, ManagementClient};
-use crate::commands::fleet::server::{create_join_token, join_command};
+use crate::commands::fleet::server::create_join_token;
 use crate::logins::{Login, Logins};
 use crate::output::progress::Step;
 use clap::{Args, value_parser};
 use hanse_api::fleet::Server;
+use hanse_api::fleet::server::join_command;
 use hanse_api::requests::{JoinTokenRequest, TokenStatus};
 use hanse_base::clock::timeout;
 use hanse_crypto::seal::Sealer;

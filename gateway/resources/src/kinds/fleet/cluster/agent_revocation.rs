@@ -16,15 +16,25 @@ use hanse_api::tenants::{DeletedVirtualCluster, VirtualClusterInstance};
 use hanse_apiserver::backend::Backend;
 use hanse_auth::authz::is_admin;
 use hanse_state::objects::{Op, retry_on_conflict};
+use schemars::JsonSchema;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// The reason for a revocation, which decides how the keys of tenant clusters are replaced.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// The cluster is deleted. The keys that its agent had stay valid for a grace period.
+    /// The cluster is deleted, or its host is destroyed. The keys that its agent had stay valid for a grace period.
     Deletion,
-    /// The host is lost or compromised. The gateway rejects those keys at once.
+    /// The host may be in the wrong hands. The gateway rejects those keys at once.
     Compromise,
+}
+
+/// The `spec` of an AgentRevocation.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct RevocationSpec {
+    /// True if the keys on the host are not compromised.
+    destroyed: bool,
 }
 
 /// Returns the operation that invalidates the current agent key of `cluster` and all enrolment tokens issued so far.
@@ -48,10 +58,15 @@ pub(crate) async fn revoke(context: &Context, request: &SpecialRequest<'_>) -> A
     let backend = &context.backend;
     let cluster = &request.info.name;
     context.api::<Cluster>().get(cluster).await?;
+    let cause = if request.spec::<RevocationSpec>()?.destroyed {
+        Cause::Deletion
+    } else {
+        Cause::Compromise
+    };
 
     let tenants = tenants_with_keys_on(backend, cluster).await?;
     retry_on_conflict(|| async {
-        let op = revocation_op(backend, cluster, Cause::Compromise).await?;
+        let op = revocation_op(backend, cluster, cause).await?;
         backend.objects.commit(vec![op]).await
     })
     .await?;
