@@ -11,7 +11,7 @@ pub mod ports;
 mod servers;
 
 use hanse_api::fleet::diagnostics::facts::{AgentFacts, Check, InstallationFacts, MoveFacts, Problem};
-use hanse_api::fleet::{Cluster, MigrationPhase, StoreGroup};
+use hanse_api::fleet::{Cluster, MigrationPhase, Server, StoreGroup};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::{NodeProvider, separation};
 use hanse_api::tenants::VirtualClusterInstance;
@@ -76,6 +76,19 @@ async fn add_tenants(objects: &Objects, facts: &mut InstallationFacts) -> Result
     Ok(())
 }
 
+/// Adds the regions of the servers and of the regional store groups.
+async fn add_regions(objects: &Objects, facts: &mut InstallationFacts) -> Result<(), ObjectError> {
+    for server in objects.api::<Server>().local().select(|_| true).await? {
+        facts.server_regions.insert(server.key.name, server.object.spec.region);
+    }
+
+    let is_regional = |group: &StoreGroup| group.spec.is_regional();
+    for group in objects.api().local().select(is_regional).await? {
+        facts.group_regions.insert(group.key.name, group.object.spec.region);
+    }
+    Ok(())
+}
+
 /// Adds the node providers that may not separate tenant clusters.
 async fn add_shared_networks(objects: &Objects, facts: &mut InstallationFacts) -> Result<(), ObjectError> {
     for provider in objects.api::<NodeProvider>().local().select(|_| true).await? {
@@ -100,6 +113,7 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
 
     let agent = |cluster: Cluster| AgentFacts {
         cluster: cluster.metadata.name,
+        region: cluster.spec.region,
         online: cluster.status.online,
         version: cluster.status.agent_version,
     };
@@ -111,6 +125,9 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
     match running_moves(objects).await {
         Ok(moves) => facts.moves = moves,
         Err(error) => facts.problems.push(failed_check(Check::Moves, &error)),
+    }
+    if let Err(error) = add_regions(objects, &mut facts).await {
+        facts.problems.push(failed_check(Check::Quorum, &error));
     }
     if let Err(error) = add_tenants(objects, &mut facts).await {
         facts.problems.push(failed_check(Check::Stores, &error));

@@ -18,6 +18,10 @@ pub struct InstallationFacts {
     pub observer: String,
     /// All members.
     pub servers: Vec<ServerFacts>,
+    /// Region of each server. Only a gateway reports them.
+    pub server_regions: BTreeMap<String, String>,
+    /// Region of each regional store group, in the same way.
+    pub group_regions: BTreeMap<String, String>,
     /// Voters of each regional store group. Only a gateway reports them.
     pub regional_groups: BTreeMap<String, Vec<String>>,
     /// Time of the last contact with each of them that is cut off.
@@ -247,6 +251,8 @@ pub struct MoveFacts {
 pub struct AgentFacts {
     /// Name of the cluster.
     pub cluster: String,
+    /// Its region, or empty.
+    pub region: String,
     /// True if the agent is connected.
     pub online: bool,
     /// The version that it last reported.

@@ -4,11 +4,11 @@ use super::facts::{AgentFacts, Check, Health, InstallationFacts, MIN_FREE_SPACE,
 use crate::Timestamp;
 use crate::duration::age;
 use crate::fleet::backup_status::{BackupLocation, BackupStatus, INCOMPLETE};
-use crate::fleet::store_repair::repair_command;
+use crate::fleet::replacement::replace_command;
 use crate::fleet::store_status::MigrationPhase;
 use crate::fleet::version_skew::Skew;
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -108,20 +108,20 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     for (name, voters) in &facts.regional_groups {
         // Voters that do not respond here may still have their quorum.
         if !facts.cut_off_groups.contains_key(name) {
-            findings.push(regional_quorum(name, voters, &facts.servers));
+            findings.push(regional_quorum(name, voters, facts));
         }
     }
     for (name, since) in &facts.cut_off_groups {
         let message = format!("cut off since {since} ({} ago)", age(now.since(*since)));
         let remedy = format!(
-            "Start its voters or repair the network. If they are lost for good, run `{}`.",
-            repair_command(name)
+            "Start its voters or repair the network. If they are lost for good, run {}.",
+            replace_commands([region_of(&facts.group_regions, name)])
         );
         findings.push(Finding::new(Check::Quorum, &format!("store group {name}"), message).fail(&remedy));
     }
 
     findings.extend(versions(facts));
-    findings.extend(facts.moves.iter().filter_map(|running| stuck_move(running, now)));
+    findings.extend(facts.moves.iter().filter_map(|running| stuck_move(running, facts, now)));
     findings.extend(agents(&facts.agents));
     findings.extend(stores("full", &facts.full_stores));
     findings.extend(stores("nearly full", &facts.nearly_full_stores));
@@ -150,7 +150,7 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     findings.extend(facts.group_backups.iter().map(of_group));
 
     for server in &facts.servers {
-        findings.extend(ports(server, &facts.observer));
+        findings.extend(ports(server, facts));
         findings.extend(lag(server, &facts.servers));
         findings.extend(settings(server));
         findings.extend(clock(server, &facts.observer));
@@ -165,6 +165,17 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
 
     findings.sort_by_key(|finding| finding.check);
     findings
+}
+
+/// Returns the region of the server or store group `name`, which is empty if it is unknown.
+fn region_of<'a>(regions: &'a BTreeMap<String, String>, name: &str) -> &'a str {
+    regions.get(name).map_or("", String::as_str)
+}
+
+/// Returns the quoted commands that replace the lost machines of `regions`.
+fn replace_commands<'a>(regions: impl IntoIterator<Item = &'a str>) -> String {
+    let distinct = BTreeSet::from_iter(regions).into_iter().take(MAX_NAMES);
+    Vec::from_iter(distinct.map(|region| format!("`{}`", replace_command(region)))).join(" and ")
 }
 
 fn quorum(facts: &InstallationFacts) -> Option<Finding> {
@@ -188,8 +199,14 @@ fn quorum(facts: &InstallationFacts) -> Option<Finding> {
         (Some(margin), None) => format!("{margin} more may fail"),
     };
 
-    let no_quorum = "Start the other servers or repair the network. Only if they are lost for good, follow \
-                     \"Recover from the loss of a majority\" in the runbook.";
+    let no_quorum = "Start the other servers or repair the network. Only if they are lost for good, run `hanse server \
+                     recover --config FILE` on a stopped survivor (see \"Recover from the loss of a majority\").";
+    let missing = voters().filter(|server| server.groups.is_empty());
+    let missing = format!(
+        "Start the missing servers before you restart any other. If they are lost for good, run {}.",
+        replace_commands(missing.map(|server| region_of(&facts.server_regions, &server.name)))
+    );
+
     let finding = Finding::new(
         Check::Quorum,
         INSTALLATION,
@@ -200,10 +217,7 @@ fn quorum(facts: &InstallationFacts) -> Option<Finding> {
         leaderless.is_some(),
         "If this lasts, check that the servers reach each other in both directions.",
     )
-    .warn_if(
-        up < total,
-        "Start or replace the missing servers before you restart any other.",
-    )
+    .warn_if(up < total, &missing)
     .warn_if(
         total < 3 || total % 2 == 0,
         "Add servers with `hanse server join` until there are three or five.",
@@ -211,8 +225,8 @@ fn quorum(facts: &InstallationFacts) -> Option<Finding> {
     Some(finding)
 }
 
-fn regional_quorum(name: &str, voters: &[String], servers: &[ServerFacts]) -> Finding {
-    let named = servers.iter().filter(|server| voters.contains(&server.name));
+fn regional_quorum(name: &str, voters: &[String], facts: &InstallationFacts) -> Finding {
+    let named = facts.servers.iter().filter(|server| voters.contains(&server.name));
     let running = named.clone().filter(|server| !server.groups.is_empty()).count();
     let replicas = Vec::from_iter(named.filter_map(|server| server.groups.get(name)));
     let up = replicas.len();
@@ -225,23 +239,23 @@ fn regional_quorum(name: &str, voters: &[String], servers: &[ServerFacts]) -> Fi
     };
 
     let mut message = format!("{up} of {total} voters are up{state}");
-    let mut remedy = "Start its voters, or replace those that are lost with `hanse store-group update`.";
+    let replace = format!(
+        "Start its voters. If they or their data are lost for good, run {}.",
+        replace_commands([region_of(&facts.group_regions, name)])
+    );
+    let mut remedy = replace.as_str();
     if running == total && up < total {
         message = format!("its voters run, but only {up} of {total} have a copy of it{state}");
         remedy = "Wait until its leader has sent them a copy.";
     }
 
-    let repair = format!(
-        "Start its voters. If they or their data are lost for good, run `{}`.",
-        repair_command(name)
-    );
     Finding::new(Check::Quorum, &format!("store group {name}"), message)
-        .fail_if(is_stopped, &repair)
+        .fail_if(is_stopped, &replace)
         .warn_if(up < total, remedy)
         .warn_if(total < 3, "Give it three voters with `hanse store-group update`.")
 }
 
-fn stuck_move(running: &MoveFacts, now: Timestamp) -> Option<Finding> {
+fn stuck_move(running: &MoveFacts, facts: &InstallationFacts, now: Timestamp) -> Option<Finding> {
     let MoveFacts {
         project,
         name,
@@ -261,7 +275,8 @@ fn stuck_move(running: &MoveFacts, now: Timestamp) -> Option<Finding> {
     let remedy = if status.phase == MigrationPhase::Aborting || group == target {
         format!(
             "Start the servers of the group that `hanse store-group list` shows as not ready. If {target} is lost for \
-             good, run `hanse store-group repair {target}`."
+             good, run {}.",
+            replace_commands([region_of(&facts.group_regions, target)])
         )
     } else {
         format!(
@@ -336,9 +351,13 @@ fn backups(group: Option<&str>, status: &BackupStatus, now: Timestamp) -> Findin
         )
 }
 
-fn ports(server: &ServerFacts, observer: &str) -> Vec<Finding> {
-    let raft = "Start the server, or read its log if it exits. If it runs, check its DNS name, and open its Raft port \
-                (TCP) to the other servers.";
+fn ports(server: &ServerFacts, facts: &InstallationFacts) -> Vec<Finding> {
+    let observer = &facts.observer;
+    let raft = format!(
+        "Start the server, or read its log if it exits. If it runs, check its DNS name, and open its Raft port (TCP) \
+         to the other servers. If it is lost for good, run {}.",
+        replace_commands([region_of(&facts.server_regions, &server.name)])
+    );
     let gateway = "Check the DNS name, and open the gateway's port (TCP) to clients, agents and the load balancer.";
     let tunnel = "Open the tunnel's port (UDP) to agents. Without it, they fall back to TCP, which is slower.";
 
@@ -346,7 +365,7 @@ fn ports(server: &ServerFacts, observer: &str) -> Vec<Finding> {
     let mut open = Vec::new();
     // Servers need only each other's Raft port. A firewall may close the others to them alone.
     for (name, port, severity, remedy) in [
-        ("Raft", Some(&server.raft), Severity::Failed, raft),
+        ("Raft", Some(&server.raft), Severity::Failed, raft.as_str()),
         ("gateway", server.gateway.as_ref(), Severity::Warning, gateway),
         ("tunnel", server.tunnel.as_ref(), Severity::Warning, tunnel),
     ] {
@@ -515,9 +534,17 @@ fn versions(facts: &InstallationFacts) -> Vec<Finding> {
 
 fn agents(agents: &[AgentFacts]) -> Option<Finding> {
     agents.first()?;
-    let remedy = "Start these agents, and read their logs. They must reach a server's tunnel or gateway port.";
+
+    let mut remedy =
+        "Start these agents, and read their logs. They must reach a server's tunnel or gateway port.".to_owned();
+    let lost = agents.iter().filter(|agent| !agent.online && !agent.region.is_empty());
+    let commands = replace_commands(lost.map(|agent| agent.region.as_str()));
+    if !commands.is_empty() {
+        remedy = format!("{remedy} If they are lost for good, run {commands}.");
+    }
+
     Some(match names(agents, |agent| !agent.online) {
-        Some(names) => Finding::new(Check::Agents, INSTALLATION, format!("offline: {names}")).warn(remedy),
+        Some(names) => Finding::new(Check::Agents, INSTALLATION, format!("offline: {names}")).warn(&remedy),
         None => Finding::new(Check::Agents, INSTALLATION, format!("{} connected", agents.len())),
     })
 }

@@ -138,7 +138,7 @@ fn move_without_progress_is_reported_with_the_remedy_for_its_phase() {
     for (phase, seconds, expected) in [
         ("Copying", 29, None),
         ("Copying", 30, Some("`hanse move shop --project web --abort`")),
-        ("Aborting", 30, Some("`hanse store-group repair ")),
+        ("Aborting", 30, Some("`hanse region replace ")),
     ] {
         let status = json!({"target": "us", "phase": phase, "progressedAt": "1970-01-01T00:00:00Z"});
         let mut facts = healthy();
@@ -153,6 +153,34 @@ fn move_without_progress_is_reported_with_the_remedy_for_its_phase() {
                 .zip(expected)
                 .is_none_or(|(found, text)| found.remedy.contains(text))
         );
+    }
+}
+
+#[test]
+fn each_loss_names_the_first_command_of_its_remedy() {
+    let down = json!({"name": "b", "voter": true, "raft": {"error": "refused"}});
+    let first = healthy()["servers"][0].take();
+    let replace = "`hanse region replace us`";
+    for (path, value, expected) in [
+        ("/servers/1", down.clone(), replace),
+        ("/regionalGroups", json!({"lost": ["b"]}), replace),
+        ("/cutOffGroups", json!({"lost": "1970-01-01T00:00:00Z"}), replace),
+        (
+            "/agents/0",
+            json!({"cluster": "host", "region": "us", "version": "1.4.0"}),
+            replace,
+        ),
+        ("/servers", json!([first, down]), "`hanse server recover "),
+    ] {
+        let mut facts = healthy();
+        facts["serverRegions"] = json!({"b": "us"});
+        facts["groupRegions"] = json!({"lost": "us"});
+        *facts.pointer_mut(path).unwrap() = value;
+
+        let facts = serde_json::from_value(facts).unwrap();
+        let findings = evaluate(&facts, Timestamp::from_millis(1));
+        let (_, problems) = judge(&facts, &findings);
+        assert!(problems[0].remedy.contains(expected), "{path}: {problems:?}");
     }
 }
 

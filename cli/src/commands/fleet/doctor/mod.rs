@@ -16,7 +16,8 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-const USE_LOCAL_MODE: &str = "Run `hanse doctor --config FILE` on a server's host or in its pod. It needs no quorum.";
+const USE_LOCAL_MODE: &str = "Run `hanse doctor --config FILE` on a server's host or in its pod. It needs no quorum. \
+    If all servers are lost for good, run `hanse server restore --kit FILE` on a new machine.";
 
 /// Selects where diagnostics come from.
 #[derive(Debug, Args)]
