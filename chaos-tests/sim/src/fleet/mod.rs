@@ -6,6 +6,7 @@
 //!   `network`, `enrolment` and `store_calls`. `state` has what they have seen.
 //! - `checks` must hold at all times, and `convergence` at the end. `coverage` tells what the runs did not reach.
 //! - `maintenance` has the requests and the checks of patch releases, and `keyring` those of the seal key.
+//!   `replacement` follows the plan for a lost region.
 //! - `budgets` counts the work of common operations.
 
 mod agent;
@@ -22,6 +23,7 @@ mod keyring;
 mod maintenance;
 mod network;
 mod operations;
+mod replacement;
 mod server;
 mod setup;
 mod state;

@@ -8,6 +8,7 @@ use super::client::{Client, HANSE, LOFT, Response, collection, instance, pods, t
 use super::keyring;
 use super::maintenance::{self, catalog};
 use super::network::latency;
+use super::replacement;
 use super::state::{
     CLUSTERS, Enrolment, MachineChange, OWNER_PODS, Owner, PROJECT_MACHINES, PROJECT_PODS, Project, REGIONAL_GROUPS,
     REGIONS, RELEASES, SLOTS, Slot, agent, fleet, unique_name, wall,
@@ -950,7 +951,7 @@ async fn strand_move(step: Step) -> Result<()> {
 }
 
 /// Stops a region, as the runbook demands, and has the operator send a request about it to another.
-async fn abandon<F: Future<Output = Result<Value>>>(region: usize, request: impl FnOnce(Client) -> F) -> Result<()> {
+async fn abandon<T, F: Future<Output = Result<T>>>(region: usize, request: impl FnOnce(Client) -> F) -> Result<()> {
     let _outage = Outage::begin(region)?;
 
     // A region counts as cut off after 15 seconds.
@@ -969,8 +970,14 @@ async fn write_off(step: Step) -> Result<()> {
     abandon(region, request).await
 }
 
+/// Repairs one group, or all that depend on a region.
 async fn repair(step: Step) -> Result<()> {
     let group = step.choose(&REGIONAL_GROUPS);
+    if step.flag() {
+        let region = HOSTS[group.voter];
+        return abandon(group.voter, |operator| replacement::repair_groups(operator, region)).await;
+    }
+
     let path = format!("{HANSE}/storegroups/{}", group.name);
     let request = |operator: Client| async move {
         let plan = operator.get(&format!("{path}/repairplan")).await?;
