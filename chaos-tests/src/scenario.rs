@@ -50,7 +50,7 @@ pub enum Scenario {
     Migration,
     /// Cut off a region with a regional store group for --duration, while both sides compete for one GPU quota
     Autonomy,
-    /// Replace a server, repair, write off, recover and restore one installation, in an order chosen by --seed
+    /// Replace servers and regions, recover and restore one installation, in an order chosen by --seed
     Disasters,
 }
 

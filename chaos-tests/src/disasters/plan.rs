@@ -30,10 +30,12 @@ impl fmt::Display for Role {
 pub(super) enum Procedure {
     /// One server is lost, and is replaced. It is never the voter, whose loss needs a repair.
     Replace { lost: Role },
-    /// The voter is lost while the learner lags, and the group is repaired from the learner.
-    Repair,
-    /// The voter's region is lost with its agent, and is written off.
-    WriteOff,
+    /// The voter is lost while the learner lags. Its replacement is interrupted, and resumed.
+    Resume,
+    /// The voter's region is lost with its agent, and the group moves to its learner.
+    RegionWithLearner,
+    /// The same region is lost while the group has only a scheduled backup, which a new server there restores.
+    RegionWithBackup,
     /// Two servers are lost while the third lags, and the installation is recovered from it.
     Recover { survivor: Role },
     /// All servers are lost, and a backup is restored with the keys of one of them.
@@ -52,8 +54,9 @@ impl fmt::Display for Disaster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.procedure {
             Procedure::Replace { lost } => write!(f, "replace {lost}"),
-            Procedure::Repair => write!(f, "repair the group from the learner"),
-            Procedure::WriteOff => write!(f, "write off the voter's region"),
+            Procedure::Resume => write!(f, "replace the voter, with an interruption"),
+            Procedure::RegionWithLearner => write!(f, "replace the voter's region from the learner"),
+            Procedure::RegionWithBackup => write!(f, "replace the voter's region from a backup"),
             Procedure::Recover { survivor } => write!(f, "recover from {survivor}"),
             Procedure::Restore { first } => write!(f, "restore a backup on {first}"),
         }?;
@@ -78,8 +81,9 @@ pub(super) fn disasters(seed: u64, rounds: u32) -> Vec<Disaster> {
         let first = ROLES[below(ROLES.len())];
         let mut remaining = vec![
             Procedure::Replace { lost },
-            Procedure::Repair,
-            Procedure::WriteOff,
+            Procedure::Resume,
+            Procedure::RegionWithLearner,
+            Procedure::RegionWithBackup,
             Procedure::Recover { survivor },
             Procedure::Restore { first },
         ];
@@ -114,11 +118,11 @@ mod tests {
         #[test]
         fn each_round_has_every_procedure_once(seed: u64) {
             let all = disasters(seed, 3);
-            prop_assert_eq!(all.len(), 15);
+            prop_assert_eq!(all.len(), 18);
 
-            for round in all.chunks(5) {
+            for round in all.chunks(6) {
                 let kinds: HashSet<_> = round.iter().map(|one| discriminant(&one.procedure)).collect();
-                prop_assert_eq!(kinds.len(), 5);
+                prop_assert_eq!(kinds.len(), 6);
             }
         }
     }
@@ -126,7 +130,7 @@ mod tests {
     #[test]
     fn seeds_reach_every_order() {
         let order = |seed| Vec::from_iter(disasters(seed, 1).iter().map(|one| discriminant(&one.procedure)));
-        let orders: HashSet<_> = (0..2000).map(order).collect();
-        assert_eq!(orders.len(), 120);
+        let orders: HashSet<_> = (0..20_000).map(order).collect();
+        assert_eq!(orders.len(), 720);
     }
 }

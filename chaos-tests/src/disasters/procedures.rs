@@ -1,8 +1,11 @@
 //! Causes each loss, and repairs it with the commands of the guides.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
+use hanse_api::fleet::backup_status::{BackupLocation, BackupStatus};
+use hanse_base::clock::{Clock as _, SystemClock};
 use hanse_e2e::{REGIONS, ensure_fails};
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -11,7 +14,7 @@ use super::plan::{Disaster, Procedure, Role};
 use super::promise::Promise;
 use super::site::Site;
 use super::tenant::Tenant;
-use crate::joining_server::{servers, voters};
+use crate::joining_server::voters;
 use crate::runner::progress;
 
 /// Name of the regional store group.
@@ -110,8 +113,9 @@ impl<'a> Rehearsal<'a> {
 
         let promises = match disaster.procedure {
             Procedure::Replace { lost } => self.replace(self.region(lost)),
-            Procedure::Repair => self.lose_voter(),
-            Procedure::WriteOff => self.write_off(),
+            Procedure::Resume => self.lose_voter(),
+            Procedure::RegionWithLearner => self.lose_region_with_learner(),
+            Procedure::RegionWithBackup => self.lose_region_with_backup(),
             Procedure::Recover { survivor } => self.recover(self.region(survivor)),
             Procedure::Restore { first } => self.restore(self.region(first)),
         }?;
@@ -140,17 +144,20 @@ impl<'a> Rehearsal<'a> {
         self.regional.check(self.site, promises.regional)
     }
 
-    /// Follows "Remove a server" and "Add a server" in `servers.md`.
+    /// Follows "Replace lost machines" in `servers.md`, as do the three procedures below.
     fn replace(&mut self, region: &'static str) -> Result<Promises> {
         self.site.kill_server(region)?;
         self.erase(region)?;
 
         self.site.wait_for_quorum()?;
+        self.site.wait_for_agents()?;
+        self.wait_for_plan(region, "quorum", "remove server")?;
+        self.replace_region(region)?;
+
         self.replace_lost_servers()?;
         Ok(Promises::EVERYTHING)
     }
 
-    /// Follows "Failures" in `store-groups.md`.
     fn lose_voter(&mut self) -> Result<Promises> {
         let at_least = self.regional.wait_for_replica(self.site, self.name(self.learner))?;
         self.site.kill_server(self.learner)?;
@@ -166,43 +173,67 @@ impl<'a> Rehearsal<'a> {
 
         self.site.start("server", self.learner)?;
         self.site.wait_for_quorum()?;
-        self.repair_on_learner()?;
+        self.site.wait_for_agents()?;
+        self.wait_for_plan(self.voter, "quorum", "from the replica")?;
+
+        let earlier = self.group_status()?["generation"].take();
+        self.site
+            .interrupt(&format!("region replace {} --yes", self.voter), || {
+                ensure!(
+                    self.group_status()?["generation"] != earlier,
+                    "the repair has not begun"
+                );
+                Ok(())
+            })?;
+        self.replace_region(self.voter)?;
+
+        self.follow_group_to_learner()?;
         Ok(Promises {
             multi_region: Promise::Everything,
             regional,
         })
     }
 
-    /// Repairs the group while its region has no server, so that it moves to its learner.
-    fn repair_on_learner(&mut self) -> Result<()> {
-        self.repair()?;
-        std::mem::swap(&mut self.voter, &mut self.learner);
-        Ok(())
-    }
-
-    /// Repairs the group once every region has a server again, so that it stays in its own.
-    fn repair_in_region(&mut self) -> Result<()> {
-        self.join_new_servers()?;
-        self.repair()?;
-        self.name_members()
-    }
-
-    fn repair(&self) -> Result<()> {
-        let line = format!("store-group repair {GROUP}");
-        self.site.wait("a plan of the repair", || {
-            self.site.installation.hanse(&format!("{line} --dry-run")).map(drop)
-        })?;
-        self.site.run(&format!("{line} --yes")).map(drop)
-    }
-
-    /// Follows "Write off a region" in `partitions.md`, and "Revoke an agent" in `agents.md`.
-    fn write_off(&mut self) -> Result<Promises> {
+    fn lose_region_with_learner(&mut self) -> Result<Promises> {
         let region = self.voter;
-        self.wait_for_allowance()?;
         let at_least = self.regional.wait_for_replica(self.site, self.name(self.learner))?;
+        let promises = self.lose_region(at_least)?;
 
-        self.site.run(&format!("kill {region}"))?;
-        self.erase(region)?;
+        self.wait_for_plan(region, "agents", "from the replica")?;
+        self.replace_region(region)?;
+        self.follow_group_to_learner()?;
+
+        self.site.readmit_agent(region)?;
+        Ok(promises)
+    }
+
+    fn lose_region_with_backup(&mut self) -> Result<Promises> {
+        let region = self.voter;
+        self.site.run(&format!("store-group update {GROUP} --learner= --yes"))?;
+        let at_least = self.wait_for_scheduled_backup()?;
+        self.regional.wait_for_writes(self.site)?;
+        self.wait_for_allowance()?;
+        let promises = self.lose_region(at_least)?;
+
+        self.wait_for_plan(region, "agents", "write off")?;
+        let output = self.replace_region(region)?;
+        ensure!(output.contains("hanse server join"), "{output}");
+        self.check_whole_quota_is_available()?;
+
+        self.join_new_servers()?;
+        self.site.readmit_agent(region)?;
+        self.site.wait_for_agents()?;
+        self.wait_for_plan(region, "quorum", "from the backup")?;
+        self.replace_region(region)?;
+
+        self.name_members()?;
+        Ok(promises)
+    }
+
+    /// Destroys the voter's region. A copy elsewhere has `at_least` this many writes of the regional tenant cluster.
+    fn lose_region(&mut self, at_least: usize) -> Result<Promises> {
+        self.site.run(&format!("kill {}", self.voter))?;
+        self.erase(self.voter)?;
         let extent = Extent {
             at_least,
             at_most: self.regional.sent(),
@@ -210,17 +241,81 @@ impl<'a> Rehearsal<'a> {
         let regional = extent.promise(&self.regional);
 
         self.site.wait_for_quorum()?;
-        self.wait_for_group("no contact", |status| status["cutOffSince"].is_string())?;
-        self.site.run(&format!("region write-off {region} --yes"))?;
-        self.site.run(&format!("agent revoke {region} --yes"))?;
-        self.check_whole_quota_is_available()?;
-
-        self.repair_on_learner()?;
-        self.site.readmit_agent(region)?;
         Ok(Promises {
             multi_region: Promise::Everything,
             regional,
         })
+    }
+
+    /// Schedules backups until a new one of the group is on a second server. Returns how many writes it has at least.
+    fn wait_for_scheduled_backup(&self) -> Result<usize> {
+        let installation = &self.site.installation;
+        let at_least = self.regional.acknowledged();
+        let started = SystemClock::new().wall();
+        installation.hanse(&["backup", "schedule", "* * * * *"])?;
+
+        self.site.wait("a scheduled backup", || {
+            let status = installation.json("doctor")?["facts"]["groupBackups"][GROUP].take();
+            let status: BackupStatus = serde_json::from_value(status)?;
+            let is_new = status.latest.as_ref().is_some_and(|latest| latest.time > started);
+            let has_copy = status.location.as_ref().is_some_and(BackupLocation::is_redundant);
+            ensure!(is_new && has_copy, "{status:?}");
+            Ok(())
+        })?;
+
+        self.site.run("backup schedule --off")?;
+        Ok(at_least)
+    }
+
+    /// Waits until `hanse doctor` names the replacement of `region` for `check`, and the plan has `step`.
+    fn wait_for_plan(&self, region: &str, check: &str, step: &str) -> Result<()> {
+        let line = format!("region replace {region}");
+        self.site.wait_for_remedy("", check, &line)?;
+
+        self.site.wait(&format!("a plan with {step:?}"), || {
+            let plan = self.site.installation.hanse(&format!("{line} --dry-run"))?;
+            ensure!(plan.contains(step), "{plan}");
+            Ok(())
+        })
+    }
+
+    /// Replaces `region`, reports what the other tenant cluster has noticed, and returns the output.
+    fn replace_region(&self, region: &str) -> Result<String> {
+        // The loss itself may have caused a failover.
+        self.multi_region.wait_for_writes(self.site)?;
+        let failures = self.multi_region.failures();
+
+        let started = Instant::now();
+        let output = self.site.run(&format!("region replace {region} --yes"))?;
+        let elapsed = started.elapsed();
+
+        self.multi_region.wait_for_writes(self.site)?;
+        let failed = self.multi_region.failures() - failures;
+        let name = self.multi_region.name;
+        progress(&format!(
+            "  that took {elapsed:.1?}, and {failed} requests to {name} failed"
+        ));
+        Ok(output)
+    }
+
+    /// Checks that the group has moved to its learner, and has got the outsider as the next one.
+    fn follow_group_to_learner(&mut self) -> Result<()> {
+        std::mem::swap(&mut self.voter, &mut self.learner);
+
+        let spec = self.site.installation.json(&["store-group", "get", GROUP])?["spec"].take();
+        ensure!(
+            spec["region"] == self.voter && spec["learner"] == self.name(self.outsider),
+            "{spec}"
+        );
+        Ok(())
+    }
+
+    /// Repairs the group once every region has a server again, so that it stays in its own.
+    fn repair_in_region(&mut self) -> Result<()> {
+        self.join_new_servers()?;
+        self.site.wait_for_agents()?;
+        self.replace_region(self.voter)?;
+        self.name_members()
     }
 
     /// Waits until the regional group holds a part of the quota, so that a write-off has something to return.
@@ -289,6 +384,13 @@ impl<'a> Rehearsal<'a> {
             },
         };
 
+        if backup.is_some() {
+            // The repair would take an older one, which the file then replaces together with later writes.
+            self.site.erase_group_backups(survivor)?;
+        }
+
+        let flags = format!("--config {}", self.site.config(survivor));
+        self.site.wait_for_remedy(&flags, "quorum", "server recover")?;
         self.start_alone(survivor)?;
         if survivor != self.voter {
             self.repair_in_region()?;
@@ -385,14 +487,6 @@ impl<'a> Rehearsal<'a> {
     fn join_new_servers(&mut self) -> Result<()> {
         let lost = Vec::from_iter(REGIONS.into_iter().filter(|region| self.servers[region].is_lost));
 
-        // A recovery has already removed them.
-        let listed = servers(&self.site.installation)?;
-        for name in lost.iter().map(|region| self.name(region)) {
-            if listed.iter().any(|server| server["metadata"]["name"] == name) {
-                self.site.run(&format!("server remove {name} --yes"))?;
-            }
-        }
-
         for region in lost {
             let name = if self.reuses_names {
                 self.name(region).to_owned()
@@ -425,9 +519,13 @@ impl<'a> Rehearsal<'a> {
         })
     }
 
+    fn group_status(&self) -> Result<Value> {
+        Ok(self.site.installation.json(&["store-group", "get", GROUP])?["status"].take())
+    }
+
     fn wait_for_group(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
         self.site.wait(&format!("the group {GROUP} to have {what}"), || {
-            let status = self.site.installation.json(&["store-group", "get", GROUP])?["status"].take();
+            let status = self.group_status()?;
             ensure!(holds(&status), "{status}");
             Ok(())
         })

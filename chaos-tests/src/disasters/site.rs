@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::fs::{self, File};
+use std::process::Stdio;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -70,6 +71,26 @@ impl Site {
         self.installation.hanse(line)
     }
 
+    /// Starts a `hanse` command, and kills it once `has_begun` succeeds.
+    pub(super) fn interrupt(&self, line: &str, has_begun: impl FnMut() -> Result<()>) -> Result<()> {
+        progress(&format!("  $ hanse {line}  # interrupted"));
+        let mut command = self.installation.hanse_command();
+        command.args(line.split(' ')).stdout(Stdio::null());
+        let _child = Background(command.spawn().context("start the command")?);
+
+        self.wait("the effect of the command", has_begun)
+    }
+
+    /// Waits until `hanse doctor` with `flags` names `command` as the remedy of `check`.
+    pub(super) fn wait_for_remedy(&self, flags: &str, check: &str, command: &str) -> Result<()> {
+        self.wait(&format!("`hanse doctor` to name `{command}`"), || {
+            let report = self.installation.run(&format!("hanse doctor {flags} || true"))?;
+            let is_remedy = |line: &str| line.starts_with(&format!("  {check} (")) && line.contains(command);
+            ensure!(report.lines().any(is_remedy), "{report}");
+            Ok(())
+        })
+    }
+
     /// Waits until the management API commits a write, so that the commands that follow need no second attempt.
     pub(super) fn wait_for_quorum(&self) -> Result<()> {
         self.wait("the management quorum", || {
@@ -127,6 +148,21 @@ impl Site {
         Ok(())
     }
 
+    /// Deletes the scheduled backups of regional store groups that the stopped server in `region` has.
+    pub(super) fn erase_group_backups(&self, region: &str) -> Result<()> {
+        for data_dir in DATA_DIRS {
+            let dir = self
+                .installation
+                .region_dir(region)
+                .join(data_dir)
+                .join("storage/store-groups");
+            if dir.exists() {
+                fs::remove_dir_all(&dir).with_context(|| format!("remove {}", dir.display()))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Saves the directory of the server in `region`, without its data.
     pub(super) fn save_keys(&self, region: &str) -> Result<()> {
         let excluded = OTHER_ENTRIES.iter().chain(&DATA_DIRS);
@@ -158,7 +194,7 @@ impl Site {
 
     /// Enrols the stopped and revoked agent of `region` again, and starts it.
     pub(super) fn readmit_agent(&self, region: &str) -> Result<()> {
-        let token = self.run(&format!("agent token create --cluster {region}"))?;
+        let token = self.run(&format!("agent token create --cluster {region} --region {region}"))?;
         let file = self.installation.region_dir(region).join("run/enrolment.token");
         self.installation.write(&file.display().to_string(), token)?;
         self.start("agent", region)

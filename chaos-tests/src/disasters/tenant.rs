@@ -51,6 +51,11 @@ impl Tenant {
         self.writer.acknowledged().len()
     }
 
+    /// Returns the number of requests that have failed.
+    pub(super) fn failures(&self) -> usize {
+        self.writer.failures().len()
+    }
+
     /// Returns the number of writes that may have been sent, which includes the one in flight.
     pub(super) fn sent(&self) -> usize {
         self.acknowledged() + 1
