@@ -4,7 +4,6 @@ use crate::app::App;
 use crate::confirm::ConfirmArgs;
 use crate::output::progress::Step;
 use clap::Args;
-use hanse_api::fleet::store_repair::repair_command;
 use hanse_base::supervisor::error_chain;
 use hanse_local::error::{Error, Result};
 use hanse_server::ServerError;
@@ -58,11 +57,7 @@ pub(super) async fn recover(app: &App, args: &RecoverArgs) -> Result<()> {
     for warning in warnings {
         app.output.note(&format!("warning: {warning}"));
     }
-    for group in &plan.groups_to_repair {
-        let command = repair_command(group);
-        app.output.note(&format!("once {name} has started, run `{command}`"));
-    }
     app.output.line(&format!(
-        "{name} is now the only voter: start it, and add servers with `hanse server join`"
+        "{name} is now the only voter: start it, and run `hanse region replace REGION` for each lost region"
     ))
 }
