@@ -135,6 +135,9 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     STORAGE_SETTINGS: server_written(fleet::storage::StorageSettingsObject) =
         internal("StorageSettings", "storagesettings",
         Internal { namespaced: false, audit: Audit::Requests, subjects: Subjects::None, sealed: true });
+    /// The latest export of a recovery kit. Sealed, because its digests cover credentials.
+    RECOVERY_KITS: server_written(fleet::recovery_kit::KitRecord) = internal("RecoveryKit", "recoverykits",
+        Internal { namespaced: false, audit: Audit::Always, subjects: Subjects::None, sealed: true });
     /// How long the installation has run.
     UPTIMES: server_written(fleet::uptime::Uptime) = internal("Uptime", "uptimes",
         Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });

@@ -4,6 +4,7 @@ use crate::codec::{self, pb};
 use crate::config::{NodeConfig, Settings, TlsPem};
 use crate::error::ConsensusError;
 use crate::group::role_name;
+use crate::transport::calls;
 use crate::transport::peers::{Peers, TrafficClass};
 use crate::transport::status::request_status;
 use crate::transport::tls::Tls;
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
+use tonic::body::Body;
 
 /// Number of requests to each server. The fastest one counts, which leaves out the handshake.
 const ATTEMPTS: usize = 3;
@@ -116,6 +118,23 @@ impl Prober {
             (*id, best)
         });
         futures::future::join_all(calls).await.into_iter().collect()
+    }
+
+    /// Calls the service `name` of a member, as [`crate::Node::call_member`] does.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is no response.
+    pub async fn call(
+        &self,
+        id: NodeId,
+        member: &Member,
+        name: &'static str,
+        body: Body,
+    ) -> Result<http::Response<Body>, BoxError> {
+        let channel = self.0.channel(id, member, TrafficClass::Calls(name, 0))?;
+        let response = calls::call(channel, name, http::HeaderMap::new(), body).await;
+        Ok(response.map_err(|status| root_cause(&status))?)
     }
 
     async fn request(&self, id: NodeId, member: &Member) -> Result<ProbeResponse, BoxError> {

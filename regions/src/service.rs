@@ -22,7 +22,6 @@ use crate::agents::{AgentHealth, AgentUpgrades, IntentCompiler};
 use crate::cache::ManagementCache;
 use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, LostServers, SharedTenures};
 use crate::metrics::{LifecycleMetrics, controller_families, fleet_families};
-use crate::placement::host_epochs::RestoredEpochs;
 use crate::placement::hosts::Hosts;
 use crate::placement::reservations::SharedReservations;
 use crate::placement::residency::{Locations, ResidencyStatus};
@@ -288,7 +287,6 @@ fn register_common_fleet_controllers(
             metrics: metrics.clone(),
         };
         tenure.run(&cache, failover);
-        tenure.run(&cache, RestoredEpochs);
         tenure.run(&cache, KeyRotation);
         tenure.run(&no_cache, Expiry);
     });

@@ -156,13 +156,19 @@ pub(crate) fn open_engine(data_dir: &Path) -> Result<SharedEngine, ServerError> 
 /// Name of the file that is in the data directory while `hanse server recover` changes it.
 pub(crate) const RECOVERY_MARKER: &str = "recovering";
 
-/// Fails if a recovery has left the data directory partly changed.
+/// Name of the directory that is in the data directory until `hanse server restore` has written all files.
+pub(crate) const RESTORE_MARKER: &str = "restoring";
+
+/// Fails if a restore or a recovery has left the data directory partly changed.
 pub(crate) fn check_recovery_complete(path: &Path) -> Result<(), ServerError> {
-    if !path.join(RECOVERY_MARKER).exists() {
+    let reason = if path.join(RESTORE_MARKER).exists() {
+        "`hanse server restore` was interrupted: run it again"
+    } else if path.join(RECOVERY_MARKER).exists() {
+        "`hanse server recover` was interrupted: run it again"
+    } else {
         return Ok(());
-    }
-    let reason = "`hanse server recover` was interrupted: run it again".to_owned();
-    Err(file_error("the data directory", path, reason))
+    };
+    Err(file_error("the data directory", path, reason.to_owned()))
 }
 
 /// Free space below which tenant writes are rejected. It leaves a reserve for in-flight writes and compaction.

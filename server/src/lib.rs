@@ -10,6 +10,7 @@
 //! - `regional` runs the registries of regional store groups.
 //! - `revocations` asks other servers whether a revocation has reached them, or to end their region's autonomy.
 //! - [`backup`] takes and restores backups. `compaction` removes old revisions of every group.
+//! - [`kit`] exports the keys and settings that a restore needs.
 //! - [`readiness`] decides when a started server may receive traffic.
 //! - [`status`], [`diagnostics`] and `metrics` report to `hanse status`, `hanse doctor` and Prometheus.
 //! - `drill` isolates a region for a drill, and measures what the other regions serve meanwhile.
@@ -34,6 +35,7 @@ mod etcd_listener;
 pub mod files;
 mod gateway_settings;
 pub mod keys;
+pub mod kit;
 pub mod membership;
 mod metrics;
 mod outbound;

@@ -19,7 +19,10 @@ use crate::gateway_settings::{audit_sinks, identity_providers, limits};
 use crate::keys::certificates;
 use crate::keys::resealing::Resealer;
 use crate::keys::rotation::KeyRotation;
-use crate::keys::secrets::{Secrets, agent_authority, fingerprint, tls_pem, tunnel_credentials, wait_for_secrets};
+use crate::keys::secrets::{
+    Secrets, agent_authority, fingerprint, sealed_objects, tls_pem, tunnel_credentials, wait_for_secrets,
+};
+use crate::kit::KitService;
 use crate::membership::groups::StoreGroups;
 use crate::membership::join::JoinHandler;
 use crate::membership::recovery::{self, RejoinRecord, server_config};
@@ -34,7 +37,6 @@ use crate::signals;
 use crate::status::{self, LiveStatus};
 use crate::stores::{Directory, RoutedKeySpaces, Router, TenantEtcd};
 use hanse_api::fleet::ServerSpec;
-use hanse_api::kinds;
 use hanse_base::clock::{SharedClock, SystemClock};
 use hanse_base::rng::{SharedRng, SystemRng};
 use hanse_base::shutdown::Shutdown;
@@ -52,7 +54,6 @@ use hanse_regions::audit::server_author;
 use hanse_regions::servers::bootstrap::{AdminSeed, ClusterSeed, Seed, TokenSeed, bootstrap};
 use hanse_state::engine::{LogWriter, SharedEngine, WriterOptions};
 use hanse_state::objects::Objects;
-use hanse_state::sealed::SealedStore;
 use hanse_state::{KeySpaces, PerGroup, Registries, Store};
 use hanse_storage::built_in::MeasureDisk;
 use hanse_telemetry::logging;
@@ -160,11 +161,6 @@ fn open_registry(store: Arc<dyn Store>, server: &str, secrets: &Secrets, context
     let author = server_author(server, &context.clock, &context.rng);
     let store = (context.wrap_registry)(store);
     sealed_objects(store, &secrets.sealer, &context.rng).with_author(author)
-}
-
-fn sealed_objects(store: Arc<dyn Store>, sealer: &hanse_crypto::seal::Sealer, rng: &SharedRng) -> Objects {
-    let sealed = Vec::from_iter(kinds::ALL.iter().copied().filter(|kind| kind.traits.sealed));
-    Objects::new(Arc::new(SealedStore::new(store, &sealed, sealer.clone(), rng.clone())))
 }
 
 /// Binds the listeners and starts consensus.
@@ -523,8 +519,16 @@ impl<'a> Startup<'a> {
         spawn_until_shutdown(self.context, "drills", drills.run(self.metrics.clone()));
     }
 
-    /// Returns the source of the servers' live status.
+    /// Returns the source of the servers' live status, and starts this server's part in the export of kits.
     fn live_status(&self, hub: &Arc<dyn AgentHub>, offers: Arc<Offers>) -> Arc<LiveStatus> {
+        let kits = Arc::new(KitService {
+            config: self.config.clone(),
+            keyring: self.secrets.keyring.clone(),
+            objects: self.objects.clone(),
+            rng: Arc::clone(self.rng),
+        });
+        kits.serve_members(self.node);
+
         Arc::new(LiveStatus {
             node: self.node.clone(),
             objects: self.objects.clone(),
@@ -534,6 +538,7 @@ impl<'a> Startup<'a> {
             clock: Arc::clone(self.clock),
             sample: status::SharedSample::default(),
             offers,
+            kits,
         })
     }
 

@@ -2,6 +2,7 @@
 
 use crate::diagnostics;
 use crate::keys::rotation::KeyReport;
+use crate::kit::KitService;
 use crate::membership::objects;
 use crate::membership::repair::Offers;
 use crate::membership::shared_settings::{SettingDigests, differing};
@@ -9,7 +10,8 @@ use crate::revocations;
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use hanse_api::fleet::diagnostics::{facts::Health, rules};
+use hanse_api::fleet::diagnostics::facts::{Check, Health};
+use hanse_api::fleet::diagnostics::rules;
 use hanse_api::fleet::repair_choice::RepairOffer;
 use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::fleet::{ReplicaStatus, RoundTrip, Server, ServerStatus};
@@ -55,6 +57,8 @@ pub struct LiveStatus {
     pub sample: SharedSample,
     /// The source of the facts for the plan of a repair.
     pub(crate) offers: Arc<Offers>,
+    /// The source of the facts about the recovery kit.
+    pub(crate) kits: Arc<KitService>,
 }
 
 /// A sample that is complete or being taken. Every waiter drives it, so a client that stops reading delays no other.
@@ -118,7 +122,12 @@ impl ClusterStatus for LiveStatus {
     }
 
     async fn diagnostics(&self) -> Option<serde_json::Value> {
-        let facts = diagnostics::collect(&self.node, &self.objects, &self.clock).await;
+        let mut facts = diagnostics::collect(&self.node, &self.objects, &self.clock).await;
+        match self.kits.facts().await {
+            Ok(kit) => facts.kit = Some(kit),
+            Err(error) => facts.problems.push(diagnostics::failed_check(Check::Kit, &*error)),
+        }
+
         let mut report = serde_json::json!(facts);
         report["findings"] = serde_json::json!(rules::evaluate(&facts, self.clock.wall()));
         Some(report)

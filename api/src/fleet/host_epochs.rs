@@ -19,9 +19,6 @@ pub struct HostEpochs {
     /// Epoch of a move that has begun. No host has it yet, but the fence may already have been raised to it.
     #[serde(skip_serializing_if = "Option::is_none")]
     announced_epoch: Option<u64>,
-    /// True if the record is from a backup, so that hosts may hold epochs which it does not know.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    epoch_restored: bool,
 }
 
 impl HostEpochs {
@@ -29,7 +26,6 @@ impl HostEpochs {
     pub const FIRST: Self = Self {
         epoch: 1,
         announced_epoch: None,
-        epoch_restored: false,
     };
 
     /// Returns the epoch of the current host. The store rejects writes with an older one.
@@ -40,11 +36,6 @@ impl HostEpochs {
     /// Returns the epoch of an unfinished move. The fence may then exclude the current host.
     pub fn announced(&self) -> Option<u64> {
         self.announced_epoch.filter(|announced| *announced > self.epoch)
-    }
-
-    /// Returns true if no host may use the key space until [`Self::advance_after_loss`] is called.
-    pub const fn is_restored(&self) -> bool {
-        self.epoch_restored
     }
 
     /// Reserves the epoch of a move and returns it. A move that is resumed gets the same one again.
@@ -70,12 +61,6 @@ impl HostEpochs {
     pub fn advance_after_loss(&mut self, now: Timestamp) {
         let millis = u64::try_from(now.as_millis()).unwrap_or(0);
         self.begin(self.unused(LOSS_GAP).max(millis));
-        self.epoch_restored = false;
-    }
-
-    /// Records that the epochs are from a backup. Unlike a new epoch, this has the same result on every server.
-    pub const fn mark_restored(&mut self) {
-        self.epoch_restored = true;
     }
 
     /// Returns the epoch that is `gap` above the highest one in this record.
@@ -119,17 +104,6 @@ mod tests {
         epochs.advance();
         assert!(epochs.current() > announced);
         assert_eq!(epochs.announced(), None);
-    }
-
-    #[test]
-    fn restored_epochs_stay_unusable_until_the_lost_ones_are_skipped() {
-        let mut epochs = HostEpochs::FIRST;
-        epochs.mark_restored();
-        epochs.advance();
-        epochs.complete_move();
-
-        assert!(epochs.is_restored());
-        assert!(!after_loss(epochs, 0).is_restored());
     }
 
     #[test]

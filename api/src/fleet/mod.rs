@@ -14,6 +14,7 @@ pub mod placement;
 pub mod placement_policy;
 pub mod placement_status;
 pub mod quorum;
+pub mod recovery_kit;
 pub mod region;
 pub mod repair_choice;
 pub mod replacement;

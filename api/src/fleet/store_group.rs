@@ -1,10 +1,11 @@
 //! `hanse.dev/v1` StoreGroup: a Raft group that stores the objects of tenant clusters.
 
 use super::server::{MemberRole, Server};
-use super::store_repair::{RepairPhase, StoreRepair, repair_command};
+use super::store_repair::{RepairPhase, RepairPlan, StoreRepair, repair_command};
 use crate::meta::{Object, is_default};
 use crate::name;
 use crate::status::Cause;
+use crate::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -91,6 +92,10 @@ pub struct StoreGroupStatus {
     /// The latest repair.
     #[serde(skip_serializing_if = "is_default")]
     pub repair: Option<Box<StoreRepair>>,
+    /// True from the restore of the installation until the repair of this group begins. The servers request that
+    /// repair once a server of its region can read a scheduled backup of it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub awaits_repair: bool,
     /// True if it is established, and has a leader and a quorum.
     pub ready: bool,
     /// Reason why it is not ready, or that it waits for a restore.
@@ -100,7 +105,7 @@ pub struct StoreGroupStatus {
     pub redundant: bool,
     /// Time of the last contact between a regional group and the management group, if it is cut off.
     #[serde(skip_serializing_if = "is_default")]
-    pub cut_off_since: Option<crate::time::Timestamp>,
+    pub cut_off_since: Option<Timestamp>,
     /// Set while tenant clusters in it wait for a restore: the command that restores all of them, or the first one if
     /// the group also has others.
     #[serde(skip_serializing_if = "is_default")]
@@ -122,6 +127,18 @@ impl StoreGroupStatus {
     pub fn active_repair(&self) -> Option<&StoreRepair> {
         self.repair.as_deref().filter(|repair| repair.is_active())
     }
+
+    /// Records the request for `plan` in place of any earlier one. `on` is the server that the request names, if any.
+    pub fn request_repair(&mut self, plan: RepairPlan, on: &str, now: Timestamp) {
+        let earlier = self.repair.take().unwrap_or_default();
+        self.repair = Some(Box::new(StoreRepair {
+            requested_at: now,
+            on: on.to_owned(),
+            plan,
+            damaged_backups: earlier.damaged_backups,
+            ..StoreRepair::default()
+        }));
+    }
 }
 
 /// One server of a store group.
@@ -140,7 +157,7 @@ pub struct StoreGroupMember {
     pub revision: i64,
     /// Time of the last write that it has applied, if known.
     #[serde(skip_serializing_if = "is_default")]
-    pub last_write: Option<crate::time::Timestamp>,
+    pub last_write: Option<Timestamp>,
     /// Number of log entries by which it lags behind the leader, if known.
     #[serde(skip_serializing_if = "is_default")]
     pub lag: Option<u64>,
@@ -201,6 +218,7 @@ pub fn begin_repair(group: &mut StoreGroup) {
 
     let plan = &repair.plan;
     group.status.generation = plan.generation;
+    group.status.awaits_repair = false;
     group.spec.region.clone_from(&plan.region);
     group.spec.voters.clone_from(&plan.voters);
     group.spec.learner.clone_from(&plan.learner);
@@ -233,6 +251,11 @@ fn quorum_problem(group: &StoreGroup) -> String {
             let server = &repair.plan.server;
             format!("it is being repaired on {server}; if that server is lost, run `{command}` again")
         }
+        None if group.status.awaits_repair => format!(
+            "it is restored once a server of region {} can read a scheduled backup of it; if there is no such backup, \
+             run `{command}`",
+            group.spec.region
+        ),
         None if group.spec.is_regional() => format!("{problem}, or run `{command}` if they are lost for good"),
         None => problem.to_owned(),
     }

@@ -403,7 +403,7 @@ impl<'a> Rehearsal<'a> {
 
     /// Follows "Restore an installation" in `backup.md`.
     fn restore(&mut self, first: &'static str) -> Result<Promises> {
-        self.site.save_keys(first)?;
+        self.site.export_kit(first)?;
         let multi_region = self.back_up(&self.multi_region, None)?;
         let regional = self.back_up(&self.regional, Some(GROUP))?;
 
@@ -417,11 +417,8 @@ impl<'a> Rehearsal<'a> {
             regional: regional.promise(&self.regional),
         };
 
-        self.site.restore_keys(first)?;
-        let file = self.backup_file(None);
-        let config = self.site.config(first);
-        self.site.run(&format!("backup restore {file} --config {config}"))?;
-        self.start_alone(first)?;
+        self.site.restore_server(first, &self.backup_file(None))?;
+        // Only a scheduled backup would be restored without these commands.
         self.repair_in_region()?;
         self.restore_group()?;
         Ok(promises)

@@ -16,8 +16,6 @@ use hanse_testkit::blocking::eventually;
 use crate::joining_server::JoiningServer;
 use crate::runner::progress;
 
-/// The entries of a region's directory that do not belong to its server.
-const OTHER_ENTRIES: [&str; 4] = ["agent", "agent.toml", "log", "run"];
 /// The data directories of a server that has joined, and of one that `hanse up` has created.
 const DATA_DIRS: [&str; 2] = ["data", "server"];
 
@@ -132,20 +130,7 @@ impl Site {
 
     /// Deletes the files of the server in `region`.
     pub(super) fn erase_server(&self, region: &str) -> Result<()> {
-        for entry in fs::read_dir(self.installation.region_dir(region))? {
-            let path = entry?.path();
-            if OTHER_ENTRIES.iter().any(|name| path.ends_with(name)) {
-                continue;
-            }
-
-            let removed = if path.is_dir() {
-                fs::remove_dir_all(&path)
-            } else {
-                fs::remove_file(&path)
-            };
-            removed.with_context(|| format!("remove {}", path.display()))?;
-        }
-        Ok(())
+        self.installation.erase_server(region)
     }
 
     /// Deletes the scheduled backups of regional store groups that the stopped server in `region` has.
@@ -163,20 +148,21 @@ impl Site {
         Ok(())
     }
 
-    /// Saves the directory of the server in `region`, without its data.
-    pub(super) fn save_keys(&self, region: &str) -> Result<()> {
-        let excluded = OTHER_ENTRIES.iter().chain(&DATA_DIRS);
-        let excluded: String = excluded.map(|name| format!(" --exclude ./{name}")).collect();
-        let dir = self.installation.region_dir(region);
-        let script = format!("umask 077; tar -C '{}'{excluded} -czf keys.tar.gz .", dir.display());
-        self.installation.run(&script).map(drop)
+    /// Exports the recovery kit of the server in `region`.
+    pub(super) fn export_kit(&self, region: &str) -> Result<()> {
+        progress(&format!("  exporting the recovery kit in {region}"));
+        self.installation
+            .export_kit(&format!("--config {}", self.config(region)))
     }
 
-    /// Unpacks what [`Self::save_keys`] has saved.
-    pub(super) fn restore_keys(&self, region: &str) -> Result<()> {
+    /// Restores the installation from that kit and the file `backup` in `region`, whose server is erased.
+    pub(super) fn restore_server(&self, region: &str, backup: &str) -> Result<()> {
         let dir = self.installation.region_dir(region);
-        let script = format!("tar -C '{}' -xzf keys.tar.gz", dir.display());
-        self.installation.run(&script).map(drop)
+        let flags = format!("--backup-file {backup} --dir {}", dir.display());
+        self.run(&Installation::restore_line(&flags))?;
+
+        self.start("server", region)?;
+        self.wait_for_quorum()
     }
 
     /// Adds the server `name` in `region`, whose previous server is erased, and starts it.

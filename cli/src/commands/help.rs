@@ -27,7 +27,7 @@ pub(super) const GROUPS: [(&str, &str); 7] = [
     ),
     (
         "For operators",
-        "status doctor backup storage region store-group drill support-bundle server agent config store",
+        "status doctor backup kit storage region store-group drill support-bundle server agent config store",
     ),
     ("An installation on this machine", "up down kill start"),
     ("Other", "completion version"),

@@ -166,12 +166,16 @@ pub(crate) enum Command {
     #[command(subcommand)]
     #[cfg(feature = "server")]
     Backup(fleet::backup_command::BackupCommand),
+    /// Export the recovery kit, without which no backup can be restored if all servers are lost
+    #[command(subcommand)]
+    #[cfg(feature = "server")]
+    Kit(fleet::kit::KitCommand),
     /// Show or change where snapshots and scheduled backups are kept
     #[command(subcommand)]
     Storage(fleet::storage::StorageCommand),
     /// Say whether the installation is healthy, and show its regions (-o wide adds servers, Raft and agents)
     Status(OutputArgs),
-    /// Check quorum, ports, certificates, clocks, disks and versions
+    /// Check quorum, ports, certificates, clocks, disks, versions, backups and the checklist for production
     Doctor(fleet::doctor::DoctorArgs),
     /// Collect diagnostics without secrets into one archive
     SupportBundle(fleet::support_bundle::SupportBundleArgs),
@@ -304,6 +308,8 @@ fn run_command(app: &App, command: Command) -> Result<()> {
         Command::Audit(command) => block_on(access::audit::audit(app, &command)),
         #[cfg(feature = "server")]
         Command::Backup(command) => block_on(fleet::backup_command::run(app, &command)),
+        #[cfg(feature = "server")]
+        Command::Kit(command) => block_on(fleet::kit::run(app, &command)),
         Command::Storage(command) => block_on(fleet::storage::run(app, &command)),
         Command::Status(args) => block_on(fleet::status::status(app, args.output)),
         Command::Doctor(args) => block_on(fleet::doctor::doctor(app, &args)),

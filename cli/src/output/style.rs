@@ -54,7 +54,7 @@ impl Painter {
             "Failed" | "Blocked" | "False" | "no" | "stopped" => self.red(padded),
             "Pending" | "Terminating" | "Candidate" | "Sleeping" | "Unknown" | "Warning" => self.yellow(padded),
             "Provisioning" | "Joining" | "Draining" | "Drained" | "Releasing" | "Degraded" => self.yellow(padded),
-            "Rebooting" | "PoweringOff" | "PoweringOn" => self.yellow(padded),
+            "Rebooting" | "PoweringOff" | "PoweringOn" | "Advice" => self.yellow(padded),
             _ => padded.to_owned(),
         }
     }

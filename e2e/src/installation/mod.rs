@@ -2,6 +2,7 @@
 
 mod commands;
 pub mod connected;
+mod recovery;
 mod shared;
 
 pub use commands::Args;

@@ -210,8 +210,8 @@ fn regional_group_is_restored_from_its_own_backup() -> Result<()> {
     step(&site, "backup create eu.backup --no-encrypt --store-group eu-local")?;
     ensure!(search(&site, REGIONAL, ".")?.contains("eu.backup") && search(&site, REGIONAL, "all.backup")?.is_empty());
     let seen = write(&site, BANK, "lost")?;
-    println!("restoring all servers");
-    lose_and_restore(&site, "all.backup")?;
+    println!("restoring the installation");
+    lose_and_restore(&site, "eu", "all.backup")?;
     let restore = "backup restore eu.backup --store-group eu-local --yes";
     eventually("the remedy", || {
         refused(&site, restore, "hanse store-group repair eu-local")

@@ -199,8 +199,7 @@ impl Hosts {
         };
         let current = epochs.current();
 
-        // A restored fence admits the control planes from before the restore, so only this check keeps them out.
-        if epoch > current || epochs.is_restored() {
+        if epoch > current {
             return Err(HostCheckError::UnknownEpoch {
                 tenant: tenant_owned(),
                 called: epoch,

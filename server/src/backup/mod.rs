@@ -1,6 +1,6 @@
 //! Backups of the installation, and their restore.
 //!
-//! - [`online`] takes a backup. [`restore`] creates a data directory from one.
+//! - [`online`] takes a backup. [`restore`] creates the first server of a lost installation from one.
 //! - `forward` fetches a backup from another server. `ownership` gives each restored key space one owner.
 //! - [`storage`] opens and maintains the storages for snapshots, to which `scheduled` also writes backups.
 //! - `closed` finds the tenant clusters whose key spaces are closed until they are restored, and `missing_data`

@@ -4,7 +4,6 @@
 //! copy wins. A key space without one stays closed until it is restored, and is never served empty.
 
 use hanse_api::fleet::store_group::{BUILT_IN_ID, StoreGroup, StoreGroupIds};
-use hanse_api::fleet::store_repair::repair_command;
 use hanse_api::fleet::{TenantStore, TenantStoreSpec};
 use hanse_api::json;
 use hanse_api::kinds::{KindName, RETAINED_STORES, STORE_GROUP_IDS, STORE_GROUPS, TENANT_STORES};
@@ -15,6 +14,7 @@ use hanse_state::backup::{BackupError, mark_restored};
 use hanse_state::engine::{Reader, SharedEngine};
 use hanse_state::keys::kind_prefix;
 use hanse_state::pb::KeyValue;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// What has become of the regional groups, which neither a restore nor a recovery starts or changes.
@@ -49,22 +49,31 @@ fn tenant_stores(view: &dyn Reader) -> Result<Vec<(KeyValue, TenantStore)>, Back
     read(view, &[TENANT_STORES, RETAINED_STORES])
 }
 
-fn replace(engine: &SharedEngine, mut row: KeyValue, store: &TenantStore) -> Result<(), BoxError> {
-    row.value = serde_json::to_vec(&json::encode_over(&json::parse_stored(&row.value)?, store)?)?.into();
+fn replace<K: Serialize + DeserializeOwned>(engine: &SharedEngine, mut row: KeyValue, new: &K) -> Result<(), BoxError> {
+    row.value = serde_json::to_vec(&json::encode_over(&json::parse_stored(&row.value)?, new)?)?.into();
     Ok(copies::replace_registry_row(engine, &row)?)
 }
 
-/// Keeps all control planes out of a restored store, until they have restarted with a new host epoch. Their keys may
-/// have been replaced after the backup, so those count as compromised.
-pub(super) fn expire_epochs_and_keys(engine: &SharedEngine) -> Result<(), BoxError> {
+/// Marks the keys of all tenant clusters in a restored store as compromised, because they may have been replaced after
+/// the backup.
+pub(super) fn expire_keys(engine: &SharedEngine) -> Result<(), BoxError> {
     for (row, mut store) in tenant_stores(engine.as_ref())? {
-        // A deleted tenant cluster has no host.
-        if !store.spec.cluster.is_empty() {
-            store.spec.epochs.mark_restored();
-        }
         let reason = "they were restored from a backup of the installation";
         store.spec.keys.mark_compromised(|_| Some(reason.to_owned()));
         replace(engine, row, &store)?;
+    }
+    engine.sync()?;
+    Ok(())
+}
+
+/// Marks the regional groups in a restored store for their repair. One that was underway has lost its servers.
+pub(super) fn await_repairs(engine: &SharedEngine) -> Result<(), BoxError> {
+    for (row, mut group) in read::<StoreGroup>(engine.as_ref(), &[STORE_GROUPS])? {
+        if group.spec.is_regional() && group.status.established {
+            group.status.awaits_repair = true;
+            group.status.repair = None;
+            replace(engine, row, &group)?;
+        }
     }
     engine.sync()?;
     Ok(())
@@ -106,8 +115,8 @@ pub(super) fn is_in_transit(view: &dyn Reader, groups: &[GroupId]) -> Result<boo
 }
 
 /// Gives each key space of the multi-region groups in a stopped store one owner, and ends its migration, unless an
-/// intact regional group has a say in that. Returns a warning for each tenant cluster whose data is missing. It is safe
-/// to repeat this after an interruption.
+/// intact regional group has a say in that. Returns a warning for each tenant cluster whose data is missing from those
+/// groups. It is safe to repeat this after an interruption.
 pub(crate) fn settle(engine: &SharedEngine, regional_data: RegionalData) -> Result<Vec<String>, BoxError> {
     let groups = store_groups(engine.as_ref())?;
     if groups.is_empty() {
@@ -145,15 +154,11 @@ pub(crate) fn settle(engine: &SharedEngine, regional_data: RegionalData) -> Resu
             replace(engine, row, &store)?;
         }
 
-        if is_missing {
+        if is_missing && regional_group(owner.0).is_none() {
             let namespace = store.metadata.namespace.as_deref().unwrap_or_default();
             let name = store.name();
-            let command = match regional_group(owner.0) {
-                Some(group) => repair_command(group.name()),
-                None => format!("hanse backup restore FILE --tenant {name}"),
-            };
             warnings.push(format!(
-                "{namespace}/{name} has no data, and is unavailable until `{command}`"
+                "{namespace}/{name} has no data, and is unavailable until `hanse backup restore FILE --tenant {name}`"
             ));
         }
     }
@@ -325,8 +330,12 @@ mod tests {
 
         restore_engine(&new, file.as_slice()).unwrap();
         for _ in 0..2 {
-            let warnings = settle(&new, RegionalData::Lost).unwrap();
-            assert!(warnings.len() == 1 && warnings[0].contains("store-group repair"));
+            assert!(settle(&new, RegionalData::Lost).unwrap().is_empty());
+            await_repairs(&new).unwrap();
+            let groups = store_groups(new.as_ref()).unwrap();
+            let awaiting = groups.iter().filter(|group| group.status.awaits_repair);
+            assert_eq!(Vec::from_iter(awaiting.map(|group| group.status.id)), [4]);
+
             copies::recreate_group(&new, GroupId(4)).unwrap();
             settle_repaired(&new, GroupId(4)).unwrap();
 

@@ -1,49 +1,66 @@
-//! Offline restore: creates a data directory from a backup (`docs/design/backups.md`).
+//! Offline restore: creates the data of a lost installation's first server (`docs/design/backups.md`).
 //!
-//! The store is built in a temporary directory, and moved into place once its hash matches the backup's. A failed or
-//! interrupted restore therefore leaves the data directory without data.
+//! **Flow.** The caller opens a [`Workspace`], loads a backup into it, and shows the [`RestorePlan`]. After the
+//! confirmation, it applies the restore, writes the server's keys and configuration, and commits.
+//!
+//! **Guarantees.** Until the commit, a marker keeps a server from starting, and lets the next attempt discard the data.
+//! Without the marker, no data is ever deleted. The storages are only read.
+//!
+//! - `source` finds the backup. `identity` chooses the name, the ID and the key of the server.
+//! - `built_in` brings back the files of the built-in storage.
 
-use super::storage::BUILT_IN_DIR;
+mod built_in;
+mod identity;
+mod source;
+
+pub use identity::Identity;
+pub use source::{ScheduledBackup, Sources};
+
+use super::ownership::{self, RegionalData};
 use crate::config::ServerConfig;
 use crate::error::ServerError;
-use crate::files::{self, LOCK_FILE};
+use crate::files::{self, DataDirLock, RESTORE_MARKER};
 use crate::keys::keyring::{Keyring, key_name};
+use crate::keys::secrets::sealed_objects;
+use crate::kit::Kit;
+use crate::membership::{founding, majority_loss};
+use built_in::Import;
+use hanse_api::Timestamp;
+use hanse_api::fleet::StoreGroup;
+use hanse_base::BoxError;
 use hanse_base::clock::SharedClock;
 use hanse_base::format::MARKER_FILE;
+use hanse_base::rng::SharedRng;
+use hanse_base::supervisor::Supervisor;
+use hanse_consensus::GroupId;
 use hanse_consensus::recovery::restore::initial_records;
-use hanse_state::backup::{self, BackupError, Passphrase, Summary};
-use hanse_state::engine::{RocksEngine, RocksOptions, SharedEngine};
-use std::fs::File;
+use hanse_os::fs::sync_parent_dir;
+use hanse_state::backup::restore_full::RestoredEngine;
+use hanse_state::backup::{self, BackupError, Header, Passphrase, Summary};
+use hanse_state::engine::{LogWriter, SharedEngine, WriterOptions};
+use hanse_state::objects::Objects;
+use hanse_state::{LocalStore, LocalStoreDeps};
+use identity::FormerServers;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-/// Subdirectory of the data directory in which the store is built.
-const STAGING_DIR: &str = "restoring";
+/// Time that the temporary store gets for each phase of its shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Result of a restore.
-#[derive(Clone, Debug, PartialEq)]
-pub struct RestoreSummary {
-    /// Summary of the backup's content.
-    pub summary: Summary,
-    /// Names of the servers in the restored installation. The restore must be run on each of them.
-    pub servers: Vec<String>,
-    /// One warning for each tenant cluster whose data is not in the backup.
-    pub warnings: Vec<String>,
-}
-
-/// Opens a backup file for reading.
-///
-/// # Errors
-///
-/// Returns an error if the file cannot be opened or decrypted.
-pub fn open<'a>(path: &Path, passphrase: Option<&Passphrase>) -> Result<Box<dyn Read + 'a>, ServerError> {
-    let map_error = |source| ServerError::Backup {
+fn backup_error(path: &Path, source: BackupError) -> ServerError {
+    ServerError::Backup {
         path: path.to_owned(),
         source,
-    };
-    let file = File::open(path).map_err(|error| map_error(BackupError::Io(error)))?;
-    backup::open(BufReader::new(file), passphrase).map_err(map_error)
+    }
+}
+
+fn open<'a>(path: &Path, passphrase: Option<&Passphrase>) -> Result<Box<dyn Read + 'a>, ServerError> {
+    let file = File::open(path).map_err(|error| backup_error(path, BackupError::Io(error)))?;
+    backup::open(BufReader::new(file), passphrase).map_err(|error| backup_error(path, error))
 }
 
 /// Verifies the backup at `path` and returns a summary of its content.
@@ -52,141 +69,303 @@ pub fn open<'a>(path: &Path, passphrase: Option<&Passphrase>) -> Result<Box<dyn 
 ///
 /// Returns an error if the file is unreadable, incomplete or corrupt.
 pub fn verify(path: &Path, passphrase: Option<&Passphrase>) -> Result<Summary, ServerError> {
-    backup::verify(open(path, passphrase)?).map_err(|source| ServerError::Backup {
-        path: path.to_owned(),
-        source,
-    })
+    backup::verify(open(path, passphrase)?).map_err(|error| backup_error(path, error))
 }
 
-/// Restores the backup at `path` into the empty data directory of the server configured at `config`.
+/// Checks that none of the servers in `kit` responds.
 ///
 /// # Errors
 ///
-/// Returns an error if the configuration or the backup is invalid, the seal key does not match, or the data directory
-/// is not empty, in use or not writable.
-pub async fn restore(
-    config: &Path,
-    path: &Path,
-    passphrase: Option<&Passphrase>,
-    clock: &SharedClock,
-) -> Result<RestoreSummary, ServerError> {
-    let config: ServerConfig = hanse_base::config::load(config)?;
-    let summary = verify(path, passphrase)?;
-    check_seal_keys(&config, &Keyring::load(&config.tls, clock).await?, &summary)?;
-
-    check_empty(&config.data_dir)?;
-    let _lock = files::lock_data_dir(&config.data_dir)?;
-    files::check_free_space(&config.data_dir)?;
-
-    let staging = config.data_dir.join(STAGING_DIR);
-    clear(&staging)?;
-    let built = build(&config, &staging, open(path, passphrase)?, path);
-    let result = built.and_then(|restored| {
-        files::mark_format(&config.data_dir)?;
-        move_into_place(&staging, &config.data_dir)?;
-        Ok(restored)
-    });
-
-    if result.is_err() {
-        // Report the original error, not one from the cleanup.
-        clear(&staging).ok();
+/// Returns an error if one does, or if the keys in the kit are invalid.
+pub async fn check_installation_is_down(kit: &Kit, clock: &SharedClock) -> Result<(), ServerError> {
+    let running = kit.running_servers(clock).await?;
+    if running.is_empty() {
+        return Ok(());
     }
-    result
+    Err(ServerError::Restore(format!(
+        "the installation still runs on {}, whose data is newer than any backup: run `hanse doctor` there, and `hanse \
+         server recover` if it has lost its majority. To go back in time instead, stop all servers first",
+        running.join(", ")
+    )))
 }
 
-/// Verifies that the server has the keys that sealed the backup's secrets.
-fn check_seal_keys(config: &ServerConfig, keyring: &Keyring, summary: &Summary) -> Result<(), ServerError> {
+/// Returns true if a restore has begun in `data_dir`, and has not been committed.
+pub fn is_interrupted(data_dir: &Path) -> bool {
+    data_dir.join(RESTORE_MARKER).exists()
+}
+
+/// A locked data directory in which a restore has begun. Dropping it undoes a first attempt that was not applied.
+#[derive(Debug)]
+pub struct Workspace {
+    data_dir: PathBuf,
+    /// True if the caller may have written keys, which only the marker lets the next attempt replace.
+    keeps_marker: bool,
+    _lock: DataDirLock,
+}
+
+impl Workspace {
+    /// Begins a restore in `data_dir`, and discards the data of an interrupted one.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the directory has other data, is in use, or cannot be written.
+    pub fn open(data_dir: &Path) -> Result<Self, ServerError> {
+        let lock = files::lock_data_dir(data_dir)?;
+        let was_interrupted = is_interrupted(data_dir);
+        if !was_interrupted && (founding::has_data(data_dir) || founding::has_permit(data_dir)) {
+            let reason = "holds data: a backup is restored only into an empty directory, so move it away".to_owned();
+            return Err(files::file_error("the data directory", data_dir, reason));
+        }
+
+        let workspace = Self {
+            data_dir: data_dir.to_owned(),
+            keeps_marker: was_interrupted,
+            _lock: lock,
+        };
+        let marker = workspace.marker();
+        let begun = fs::create_dir_all(&marker)
+            .and_then(|()| sync_parent_dir(&marker))
+            .and_then(|()| workspace.discard_data());
+        begun.map_err(|error| workspace.write_error(&error))?;
+
+        files::check_free_space(data_dir)?;
+        Ok(workspace)
+    }
+
+    fn marker(&self) -> PathBuf {
+        self.data_dir.join(RESTORE_MARKER)
+    }
+
+    fn write_error(&self, error: &io::Error) -> ServerError {
+        let reason = format!("cannot be written: {error}");
+        files::file_error("the data directory", &self.data_dir, reason)
+    }
+
+    fn discard_data(&self) -> io::Result<()> {
+        unless_missing(fs::remove_dir_all(files::store_dir(&self.data_dir)))?;
+        unless_missing(fs::remove_dir_all(self.data_dir.join("raft")))?;
+        unless_missing(fs::remove_file(self.data_dir.join(MARKER_FILE)))
+    }
+
+    /// Builds the store from a scheduled backup.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Self::load_file`], and those of the storage.
+    pub async fn load_scheduled(&self, kit: &Kit, backup: &ScheduledBackup) -> Result<LoadedBackup, ServerError> {
+        let path = self.marker().join("backup");
+        let downloaded = backup.download(&path).await;
+        downloaded.map_err(|error| ServerError::component("downloading the backup", error))?;
+
+        let loaded = self.load_file(kit, &path, None)?;
+        fs::remove_file(&path).map_err(|error| self.write_error(&error))?;
+        Ok(loaded)
+    }
+
+    /// Builds the store from the backup file at `path`, and compares its hashes with the file's.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file is not an intact backup of an installation, or needs keys that `kit` lacks.
+    pub fn load_file(
+        &self,
+        kit: &Kit,
+        path: &Path,
+        passphrase: Option<&Passphrase>,
+    ) -> Result<LoadedBackup, ServerError> {
+        let input = open(path, passphrase)?;
+        let engine = files::open_engine(&self.data_dir)?;
+        let restored = backup::restore_engine(&engine, input).map_err(|error| backup_error(path, error))?;
+
+        check_seal_keys(&kit.keyring, &restored.summary.header)?;
+        Ok(LoadedBackup { engine, restored })
+    }
+
+    /// Makes the server with `config` the only member of the `loaded` installation, and closes the store. Returns a
+    /// warning for each tenant cluster without data.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a file cannot be copied, or the store cannot be changed.
+    pub async fn apply(
+        &mut self,
+        loaded: LoadedBackup,
+        plan: &RestorePlan,
+        config: &ServerConfig,
+        clock: &SharedClock,
+        rng: &SharedRng,
+    ) -> Result<BTreeSet<String>, ServerError> {
+        self.keeps_marker = true;
+        plan.import.copy_into(&self.data_dir)?;
+
+        let outcome = Box::pin(loaded.recover(config, clock, rng)).await;
+        outcome.map_err(|error| ServerError::component("the restore", error))
+    }
+
+    /// Lets the server start. Call it once its keys and its configuration have been written.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the marker cannot be removed.
+    pub fn commit(self) -> Result<(), ServerError> {
+        let marker = self.marker();
+        let removed = fs::remove_dir_all(&marker).and_then(|()| sync_parent_dir(&marker));
+        removed.map_err(|error| self.write_error(&error))
+    }
+}
+
+impl Drop for Workspace {
+    fn drop(&mut self) {
+        if self.keeps_marker {
+            return;
+        }
+        if let Err(error) = self.discard_data().and_then(|()| fs::remove_dir_all(self.marker())) {
+            tracing::warn!(%error, "cannot discard a restore; the next one does that");
+        }
+    }
+}
+
+fn unless_missing(removal: io::Result<()>) -> io::Result<()> {
+    match removal {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        outcome => outcome,
+    }
+}
+
+/// Verifies that `keyring` has the keys that sealed the backup's secrets.
+fn check_seal_keys(keyring: &Keyring, header: &Header) -> Result<(), ServerError> {
     let is_missing = |id: &[u8]| !id.is_empty() && !keyring.has_key(id);
-    let header = &summary.header;
     let needed = [&header.oldest_seal_key_id, &header.seal_key_id];
     let Some(missing) = needed.into_iter().find(|id| is_missing(id)) else {
         return Ok(());
     };
 
-    let text = format!(
-        "the secrets in the backup were sealed with another key ({}) than this server has: save a `hanse server \
-         keyring export` with that key as {}. If the key was deleted, that is an export from before the deletion. \
-         If the lost installation never had a keyring file, copy its seal key to {}",
+    Err(ServerError::Restore(format!(
+        "the recovery kit lacks the encryption key {} of the backup: {}",
         key_name(missing),
-        config.tls.keyring_path().display(),
-        config.tls.seal_key.display(),
-    );
-    Err(ServerError::Restore(text))
+        source::WRONG_KIT
+    )))
 }
 
-fn check_empty(data_dir: &Path) -> Result<(), ServerError> {
-    let entries = match std::fs::read_dir(data_dir) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(data_dir_error(data_dir, format!("cannot be read: {error}"))),
-    };
-    for entry in entries {
-        let name = entry
-            .map_err(|error| data_dir_error(data_dir, format!("cannot be read: {error}")))?
-            .file_name();
-        // An interrupted restore may have left the marker, or its temporary file.
-        let is_marker = Path::new(&name).file_stem().is_some_and(|stem| stem == MARKER_FILE);
-        if name != LOCK_FILE && name != STAGING_DIR && name != BUILT_IN_DIR && !is_marker {
-            let reason = format!(
-                "holds data ({}): a backup is restored into an empty directory only; move it away first",
-                name.display()
-            );
-            return Err(data_dir_error(data_dir, reason));
+/// What a restore would do.
+#[derive(Debug)]
+pub struct RestorePlan {
+    /// Time at which the backup was taken.
+    pub time: Timestamp,
+    /// The server that is restored.
+    pub identity: Identity,
+    /// Names of the other servers in the backup, which are locked out.
+    pub removed_servers: Vec<String>,
+    /// The regional store groups.
+    pub groups: Vec<RegionalGroup>,
+    /// Regions whose files stay in the directories that were named, because they must not come to this machine.
+    pub excluded_regions: BTreeSet<String>,
+    import: Import,
+}
+
+/// A regional store group, which has its own backups.
+#[derive(Debug)]
+pub struct RegionalGroup {
+    /// Its name.
+    pub name: String,
+    /// Its region.
+    pub region: String,
+    /// URL of the external storage of that region, if it has one.
+    pub storage: Option<String>,
+    /// Time of its newest backup among the files of the built-in storage that this server gets.
+    pub newest_backup: Option<Timestamp>,
+}
+
+/// The store of a backup, which has not been changed yet. It must be dropped before its [`Workspace`].
+pub struct LoadedBackup {
+    engine: SharedEngine,
+    restored: RestoredEngine,
+}
+
+impl LoadedBackup {
+    /// Plans the restore on a machine in `region`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the store or a directory in `sources` cannot be read.
+    pub async fn plan(
+        &self,
+        kit: &Kit,
+        sources: &Sources,
+        region: &str,
+        clock: &SharedClock,
+        rng: &SharedRng,
+    ) -> Result<RestorePlan, ServerError> {
+        let failed = |error: BoxError| ServerError::component("reading the backup", error);
+        let writer = LogWriter::start(Arc::clone(&self.engine), WriterOptions::default());
+        let deps = LocalStoreDeps {
+            writer: writer.map_err(|error| failed(error.into()))?,
+            clock: Arc::clone(clock),
+            rng: Arc::clone(rng),
+            supervisor: Supervisor::default(),
+        };
+
+        let store = LocalStore::open(GroupId::MANAGEMENT, deps.clone()).map_err(|error| failed(error.into()))?;
+        let objects = sealed_objects(store, &kit.keyring.sealer()?, rng);
+        let plan = Box::pin(self.read_plan(&objects, kit, sources, region, clock.wall())).await;
+
+        deps.supervisor.shut_down(SHUTDOWN_TIMEOUT).await;
+        plan.map_err(failed)
+    }
+
+    async fn read_plan(
+        &self,
+        objects: &Objects,
+        kit: &Kit,
+        sources: &Sources,
+        region: &str,
+        now: Timestamp,
+    ) -> Result<RestorePlan, BoxError> {
+        let former = FormerServers::read(objects, kit).await?;
+        let identity = former.successor(&kit.config.name, &kit.config.region, &kit.key_sha256()?, region);
+        let (import, excluded_regions) = Import::plan(objects, sources.built_in_files().await?, region, now).await?;
+
+        let mut groups = Vec::new();
+        let is_regional = |group: &StoreGroup| group.spec.is_regional() && group.status.established;
+        for group in objects.api().local().select(is_regional).await? {
+            let storage = kit.storage.external.get(&group.spec.region);
+            groups.push(RegionalGroup {
+                name: group.name().to_owned(),
+                region: group.spec.region.clone(),
+                storage: storage.map(|storage| storage.url.clone()),
+                newest_backup: import.newest_backup_of(group.name()),
+            });
         }
-    }
-    Ok(())
-}
 
-fn data_dir_error(path: &Path, reason: String) -> ServerError {
-    ServerError::File {
-        description: "the data directory",
-        path: path.to_owned(),
-        reason,
+        let others = former.members.into_iter().filter(|name| *name != identity.name);
+        let removed_servers = others.collect();
+        Ok(RestorePlan {
+            time: Timestamp::from_millis(self.restored.summary.header.taken_at_millis),
+            identity,
+            removed_servers,
+            groups,
+            excluded_regions,
+            import,
+        })
     }
-}
 
-fn clear(dir: &Path) -> Result<(), ServerError> {
-    match std::fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(data_dir_error(dir, format!("cannot be removed: {error}")))
+    async fn recover(
+        self,
+        config: &ServerConfig,
+        clock: &SharedClock,
+        rng: &SharedRng,
+    ) -> Result<BTreeSet<String>, BoxError> {
+        let Self { engine, restored } = self;
+        let members = config.initial_members();
+        for (group, marker) in restored.markers {
+            engine.write(initial_records(group, marker, &members)?, true)?;
         }
-        Ok(()) | Err(_) => Ok(()),
+
+        ownership::expire_keys(&engine)?;
+        ownership::await_repairs(&engine)?;
+        let mut warnings = BTreeSet::from_iter(ownership::settle(&engine, RegionalData::Lost)?);
+
+        warnings.extend(majority_loss::recover_restored(config.clone(), engine, clock, rng).await?);
+        Ok(warnings)
     }
-}
-
-fn build(config: &ServerConfig, dir: &Path, input: Box<dyn Read>, path: &Path) -> Result<RestoreSummary, ServerError> {
-    let map_error = |error| ServerError::component("the store", error);
-    std::fs::create_dir(dir).map_err(|error| data_dir_error(dir, format!("cannot be created: {error}")))?;
-    let engine = RocksEngine::open(&files::store_dir(dir), &RocksOptions::default()).map_err(map_error)?;
-    let engine: SharedEngine = Arc::new(engine);
-
-    let filled = backup::restore_engine(&engine, input).map_err(|source| ServerError::Backup {
-        path: path.to_owned(),
-        source,
-    })?;
-
-    let members = config.initial_members();
-    for (group, marker) in filled.markers {
-        let batch =
-            initial_records(group, marker, &members).map_err(|error| ServerError::component("consensus", error))?;
-        engine.write(batch, true).map_err(map_error)?;
-    }
-
-    super::ownership::expire_epochs_and_keys(&engine).map_err(|error| ServerError::component("the store", error))?;
-    let warnings = super::ownership::settle(&engine, super::ownership::RegionalData::Lost);
-    Ok(RestoreSummary {
-        warnings: warnings.map_err(|error| ServerError::component("the store", error))?,
-        summary: filled.summary,
-        servers: config.members.iter().map(|m| m.name.clone()).collect(),
-    })
-}
-
-/// Moves the finished store into the data directory.
-fn move_into_place(staging: &Path, data_dir: &Path) -> Result<(), ServerError> {
-    let moved = || -> io::Result<()> {
-        std::fs::rename(files::store_dir(staging), files::store_dir(data_dir))?;
-        std::fs::remove_dir(staging)?;
-        File::open(data_dir)?.sync_all()
-    };
-    moved().map_err(|error| data_dir_error(data_dir, format!("cannot move the restored store into place: {error}")))
 }

@@ -11,7 +11,7 @@ mod settings;
 mod upkeep;
 
 pub(crate) use admin::StorageAdmin;
-pub(crate) use rules::bound_region;
+pub(crate) use rules::{bound_region, read as read_rules};
 pub use settings::read_settings;
 
 use crate::config::ServerConfig;
@@ -116,7 +116,7 @@ impl ServerStorage {
     }
 }
 
-/// Opens a storage with only the configuration at `path` and its keys, for when the installation is lost.
+/// Opens a storage with only the configuration at `path` and its keys. No server needs to run.
 ///
 /// `source` is an entry of the [settings](read_settings), or the directory of any server's built-in storage, or a copy
 /// of that. The default is the directory of the configured server. With `store_group`, the catalog is that group's.
@@ -131,12 +131,7 @@ pub async fn open_offline(
     clock: &SharedClock,
 ) -> Result<Storage, ServerError> {
     let config: ServerConfig = hanse_base::config::load(path)?;
-    let deps = StorageDeps {
-        sealer: Keyring::load(&config.tls, clock).await?.sealer()?,
-        clock: Arc::clone(clock),
-        rng: SystemRng::shared(),
-        supervisor: Supervisor::default(),
-    };
+    let deps = offline_deps(&Keyring::load(&config.tls, clock).await?, clock)?;
 
     let source = match source {
         Some(source) => source.clone(),
@@ -150,7 +145,18 @@ pub async fn open_offline(
     })
 }
 
-fn directory(path: &Path) -> Result<ExternalStorage, ServerError> {
+/// Returns what a storage needs in a process that is not a server.
+pub(super) fn offline_deps(keyring: &Keyring, clock: &SharedClock) -> Result<StorageDeps, ServerError> {
+    Ok(StorageDeps {
+        sealer: keyring.sealer()?,
+        clock: Arc::clone(clock),
+        rng: SystemRng::shared(),
+        supervisor: Supervisor::default(),
+    })
+}
+
+/// Describes the directory at `path` as a storage.
+pub(super) fn directory(path: &Path) -> Result<ExternalStorage, ServerError> {
     let absolute = std::path::absolute(path).map_err(|error| ServerError::component("the storage", error))?;
     Ok(ExternalStorage {
         url: absolute.display().to_string(),

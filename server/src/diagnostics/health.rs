@@ -3,13 +3,13 @@
 use crate::config::ServerConfig;
 use crate::files::disk_space;
 use hanse_api::Timestamp;
-use hanse_api::fleet::diagnostics::facts::{Certificate, Health};
+use hanse_api::fleet::diagnostics::facts::{Certificate, Feature, Health};
 use hanse_api::fleet::server_list::authority;
 use hanse_base::backoff::Backoff;
 use hanse_base::clock::SharedClock;
 use hanse_telemetry::metrics::{MetricFamily, Registry};
 use serde_json::json;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -43,6 +43,7 @@ pub(super) fn from_config(config: &ServerConfig) -> Health {
         election_ms: config.raft.election_ms,
         certificate_lifetime_seconds: config.certificates.lifetime_seconds,
         settings: settings.map(|(key, value)| (key.to_owned(), value)).into(),
+        features: features(config),
         system: format!(
             "{} {}, {} CPUs",
             rustix::system::uname().release().to_string_lossy(),
@@ -52,6 +53,17 @@ pub(super) fn from_config(config: &ServerConfig) -> Health {
         disk: disk_space(&config.data_dir).ok(),
         ..Health::default()
     }
+}
+
+fn features(config: &ServerConfig) -> BTreeSet<Feature> {
+    let all = [
+        (Feature::Metrics, config.metrics.is_some()),
+        (Feature::SingleSignOn, !config.oidc.is_empty()),
+        (Feature::PublicCertificate, config.tls.public_cert.is_some()),
+        (Feature::AuditSink, !config.audit.sinks.is_empty()),
+    ];
+    let configured = all.into_iter().filter(|(_, is_configured)| *is_configured);
+    configured.map(|(feature, _)| feature).collect()
 }
 
 /// Returns the latest health, and the endless task that updates it.

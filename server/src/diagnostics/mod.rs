@@ -1,10 +1,12 @@
 //! Collects the facts that `hanse doctor` evaluates (`docs/design/servers.md#diagnostics-and-recovery`).
 //!
 //! - [`hanse_api::fleet::diagnostics`] defines them, and has the checks.
+//! - `checklist` reads the objects that the checklist for production asks about.
 //! - `health` is what each server reports about itself over the Raft port.
 //! - `servers` combines these reports, and [`ports`] tests the addresses in them.
 //! - [`local`] does the same from a server's files, without its gateway.
 
+mod checklist;
 pub(crate) mod health;
 pub mod local;
 pub mod ports;
@@ -102,6 +104,24 @@ async fn add_shared_networks(objects: &Objects, facts: &mut InstallationFacts) -
     Ok(())
 }
 
+/// Adds the regional store groups.
+async fn add_regional_groups(objects: &Objects, facts: &mut InstallationFacts) -> Result<(), ObjectError> {
+    let is_regional = |group: &StoreGroup| group.spec.is_regional();
+    for group in objects.api().local().select(is_regional).await? {
+        let name = group.name().to_owned();
+        if group.status.awaits_repair {
+            facts.unrepaired_groups.insert(name, group.object.spec.region);
+            continue;
+        }
+
+        if let Some(since) = group.status.cut_off_since {
+            facts.cut_off_groups.insert(name.clone(), since);
+        }
+        facts.regional_groups.insert(name, group.object.spec.voters);
+    }
+    Ok(())
+}
+
 /// Collects the facts as a running server sees them.
 pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock) -> InstallationFacts {
     let members = node.members();
@@ -136,17 +156,12 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
         facts.problems.push(failed_check(Check::Networks, &error));
     }
 
-    let is_regional = |group: &StoreGroup| group.spec.is_regional();
-    match objects.api().local().select(is_regional).await {
-        Ok(list) => {
-            let cut_off = list
-                .iter()
-                .filter_map(|group| Some((group.name().to_owned(), group.status.cut_off_since?)));
-            facts.cut_off_groups = cut_off.collect();
-            let groups = list.into_iter().map(|group| group.object);
-            facts.regional_groups = groups.map(|group| (group.metadata.name, group.spec.voters)).collect();
-        }
-        Err(error) => facts.problems.push(failed_check(Check::Quorum, &error)),
+    if let Err(error) = add_regional_groups(objects, &mut facts).await {
+        facts.problems.push(failed_check(Check::Quorum, &error));
+    }
+    match Box::pin(checklist::collect(objects)).await {
+        Ok(checklist) => facts.checklist = Some(checklist),
+        Err(error) => facts.problems.push(failed_check(Check::Production, &error)),
     }
 
     match crate::backup::missing_data::restore_commands(objects).await {
@@ -167,6 +182,6 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
 }
 
 /// Returns the problem to report if the objects for a check cannot be read.
-fn failed_check(check: Check, error: &(dyn std::error::Error + 'static)) -> Problem {
+pub(crate) fn failed_check(check: Check, error: &(dyn std::error::Error + 'static)) -> Problem {
     Problem::new(check, error, "Read this server's log.")
 }

@@ -6,8 +6,10 @@ use super::public_certificate::{GatewayCertificates, PublicCertificate};
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::signals;
+use hanse_api::kinds;
 use hanse_base::backoff::Backoff;
 use hanse_base::clock::SharedClock;
+use hanse_base::rng::SharedRng;
 use hanse_base::shutdown::Shutdown;
 use hanse_consensus::TlsPem;
 use hanse_crypto::pki::{Ca, load_certs, sha256_hex};
@@ -15,6 +17,9 @@ use hanse_crypto::renewal::RenewingCertificate;
 use hanse_crypto::seal::Sealer;
 use hanse_gateway::PublicNames;
 use hanse_os::systemd;
+use hanse_state::Store;
+use hanse_state::objects::Objects;
+use hanse_state::sealed::SealedStore;
 use hanse_tunnel::AgentAuthority;
 use hanse_tunnel::identity::Credentials;
 use std::sync::Arc;
@@ -50,6 +55,12 @@ impl Secrets {
         let public = self.public.clone();
         Arc::new(move |host| public.as_ref().is_some_and(|public| public.current().covers(host)))
     }
+}
+
+/// Returns the registry in `store`, with the objects of the sealed kinds in clear text.
+pub(crate) fn sealed_objects(store: Arc<dyn Store>, sealer: &Sealer, rng: &SharedRng) -> Objects {
+    let sealed = Vec::from_iter(kinds::ALL.iter().copied().filter(|kind| kind.traits.sealed));
+    Objects::new(Arc::new(SealedStore::new(store, &sealed, sealer.clone(), rng.clone())))
 }
 
 /// Reads the secrets, and waits for as long as the key service fails. Returns `None` after SIGTERM or SIGINT.

@@ -6,7 +6,7 @@
 use super::join::{ServerAssignment, ServerDescription};
 use crate::config::{InitialClusterState, MemberConfig, ServerConfig};
 use crate::error::ServerError;
-use crate::files;
+use crate::files::{self, RESTORE_MARKER};
 use hanse_api::Timestamp;
 use hanse_crypto::pki::{Ca, csr_for_key};
 use hanse_os::fs::{FileMode, sync_parent_dir, write_atomic};
@@ -69,9 +69,9 @@ impl Founder {
     }
 }
 
-/// Returns true if a server has run in `data_dir`, or a backup was restored there.
+/// Returns true if a server has run in `data_dir`, or a restore has begun there.
 pub fn has_data(data_dir: &Path) -> bool {
-    files::store_dir(data_dir).exists() || data_dir.join("raft").exists()
+    files::store_dir(data_dir).exists() || data_dir.join("raft").exists() || data_dir.join(RESTORE_MARKER).exists()
 }
 
 /// Returns true if `data_dir` has a permit that has not been used.
@@ -114,7 +114,7 @@ pub(crate) fn check_can_start(config: &ServerConfig) -> Result<(), ServerError> 
     let reason = format!(
         "this server's data is gone, and starting without it would create a second installation. Check that its \
          disk is mounted. Otherwise run `hanse server remove {}`, and `hanse server join` with an empty directory. If \
-         there is no other server, restore a backup with `hanse backup restore`",
+         there is no other server, restore a backup with `hanse server restore`",
         config.name
     );
     Err(data_dir_error(&config.data_dir, reason))

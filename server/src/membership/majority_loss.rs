@@ -148,7 +148,8 @@ pub struct Survivor {
     engine: SharedEngine,
     /// The logs of the groups that are on every server.
     logs: BTreeMap<GroupId, LogEnd>,
-    _lock: DataDirLock,
+    /// Absent during a restore, which holds the lock itself.
+    _lock: Option<DataDirLock>,
 }
 
 impl Survivor {
@@ -167,15 +168,22 @@ impl Survivor {
         files::check_free_space(&config.data_dir)?;
         let config = server_config::effective_config(config)?;
 
-        // A restore creates only the store.
-        std::fs::create_dir_all(&raft_dir).map_err(|error| ServerError::component("creating a directory", error))?;
-        let read_error = |error| ServerError::component("reading the log", error);
-        if let Some(found) = stored_id(&raft_dir).map_err(read_error)?.filter(|id| *id != config.id) {
+        let stored = stored_id(&raft_dir).map_err(|error| ServerError::component("reading the log", error))?;
+        if let Some(found) = stored.filter(|id| *id != config.id) {
             let message = format!("the data belongs to the server with id {found}: use that server's configuration");
             return Err(ServerError::Restore(message));
         }
 
         let engine = files::open_engine(&config.data_dir)?;
+        Self::with_engine(config, engine, Some(lock))
+    }
+
+    fn with_engine(config: ServerConfig, engine: SharedEngine, lock: Option<DataDirLock>) -> Result<Self, ServerError> {
+        // A restore creates only the store.
+        let raft_dir = config.data_dir.join("raft");
+        std::fs::create_dir_all(&raft_dir).map_err(|error| ServerError::component("creating a directory", error))?;
+
+        let read_error = |error| ServerError::component("reading the log", error);
         let mut logs = BTreeMap::new();
         let mirrors = survivor::stored_mirrors(&engine, &raft_dir).map_err(read_error)?;
         for group in &mirrors | &BTreeSet::from(GROUPS) {
@@ -416,6 +424,18 @@ impl Survivor {
         hanse_nodes::keep_unclaimed_machines(&objects).await?;
         host_epochs::raise_all(&objects, tenants.as_ref(), deps.clock.wall()).await
     }
+}
+
+/// Makes the server with `config` the only member of the installation that has just been restored into `engine`, and
+/// locks out all others. Returns a warning for each tenant cluster without data.
+pub(crate) async fn recover_restored(
+    config: ServerConfig,
+    engine: SharedEngine,
+    clock: &SharedClock,
+    rng: &SharedRng,
+) -> Result<Vec<String>, BoxError> {
+    let survivor = Survivor::with_engine(config, engine, None)?;
+    survivor.rewrite(&RecoveryPlan::default(), clock, rng).await
 }
 
 fn refused(refusal: Refusal) -> ServerError {

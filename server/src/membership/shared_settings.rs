@@ -69,7 +69,7 @@ fn merge(target: &mut Value, source: Value) {
 }
 
 /// Calls `visit` on each value that names a file.
-fn for_each_file(settings: &mut Value, visit: &mut dyn FnMut(&mut String)) {
+pub(crate) fn for_each_file(settings: &mut Value, visit: &mut dyn FnMut(&mut String)) {
     match settings {
         Value::Array(items) => items.iter_mut().for_each(|item| for_each_file(item, visit)),
         Value::Object(fields) => {

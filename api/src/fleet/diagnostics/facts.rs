@@ -5,7 +5,7 @@ use crate::fleet::backup_status::BackupStatus;
 use crate::fleet::store_status::MigrationStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Free space below which a server refuses to start, because it could not even write its first snapshot.
 pub const MIN_FREE_SPACE: u64 = 256 << 20;
@@ -26,6 +26,9 @@ pub struct InstallationFacts {
     pub regional_groups: BTreeMap<String, Vec<String>>,
     /// Time of the last contact with each of them that is cut off.
     pub cut_off_groups: BTreeMap<String, Timestamp>,
+    /// Region of each regional store group that has had no data since the installation was restored. These groups are
+    /// in neither of the fields above.
+    pub unrepaired_groups: BTreeMap<String, String>,
     /// Moves to another store group that have begun. Only a gateway reports them.
     pub moves: Vec<MoveFacts>,
     /// All connected clusters. Only a gateway reports them.
@@ -48,8 +51,49 @@ pub struct InstallationFacts {
     pub lacks_backups: bool,
     /// Scheduled backups of the regional store groups, by name.
     pub group_backups: BTreeMap<String, BackupStatus>,
+    /// The latest recovery kit. Only a gateway reports it.
+    pub kit: Option<KitFacts>,
+    /// What the checklist for production needs besides the other facts. Only a gateway reports it.
+    pub checklist: Option<ChecklistFacts>,
     /// Errors that occurred while the facts were collected.
     pub problems: Vec<Problem>,
+}
+
+/// The latest recovery kit.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct KitFacts {
+    /// Time of its export. Absent if none has been exported.
+    pub exported_at: Option<Timestamp>,
+    /// What has changed since.
+    pub changes: Vec<String>,
+}
+
+/// The objects that the checklist for production asks about.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ChecklistFacts {
+    /// Regions with a connected host that takes tenant clusters.
+    pub host_regions: BTreeSet<String>,
+    /// Hosts with a tenant cluster that is not known to be isolated.
+    pub unisolated_hosts: BTreeSet<String>,
+    /// Projects without a quota.
+    pub unlimited_projects: Vec<String>,
+    /// Regions for which a drill has succeeded.
+    pub drilled_regions: BTreeSet<String>,
+}
+
+/// An optional part of a server's configuration that production needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Feature {
+    /// The endpoint for Prometheus.
+    Metrics,
+    /// An identity provider.
+    SingleSignOn,
+    /// A certificate that browsers trust.
+    PublicCertificate,
+    /// A sink for the audit log.
+    AuditSink,
 }
 
 /// The topic of a finding.
@@ -86,6 +130,10 @@ pub enum Check {
     Networks,
     /// Scheduled backups.
     Backups,
+    /// The recovery kit.
+    Kit,
+    /// The checklist for production.
+    Production,
 }
 
 impl Check {
@@ -107,6 +155,8 @@ impl Check {
             Self::Tenants => "tenants",
             Self::Networks => "networks",
             Self::Backups => "backups",
+            Self::Kit => "kit",
+            Self::Production => "production",
         }
     }
 }
@@ -200,6 +250,8 @@ pub struct Health {
     pub certificate_lifetime_seconds: u64,
     /// Selected other settings, by dotted key.
     pub settings: BTreeMap<String, Value>,
+    /// The optional parts that its configuration has.
+    pub features: BTreeSet<Feature>,
     /// Kernel release, architecture and number of CPUs.
     pub system: String,
     /// Milliseconds within which 99 % of its recent syncs completed.

@@ -1,10 +1,15 @@
 //! The checks of `hanse doctor`, as functions of the collected facts. docs/guides/runbook.md lists their thresholds.
 
-use super::facts::{AgentFacts, Check, Health, InstallationFacts, MIN_FREE_SPACE, MoveFacts, Port, ServerFacts};
+mod checklist;
+
+use super::facts::{
+    AgentFacts, Check, Health, InstallationFacts, KitFacts, MIN_FREE_SPACE, MoveFacts, Port, ServerFacts,
+};
 use crate::Timestamp;
 use crate::duration::age;
-use crate::fleet::backup_status::{BackupLocation, BackupStatus, INCOMPLETE};
+use crate::fleet::backup_status::{BackupLocation, BackupStatus, INCOMPLETE, VERIFY_INTERVAL};
 use crate::fleet::replacement::replace_command;
+use crate::fleet::store_repair::repair_command;
 use crate::fleet::store_status::MigrationPhase;
 use crate::fleet::version_skew::Skew;
 use serde::Serialize;
@@ -38,6 +43,8 @@ pub(super) const INSTALLATION: &str = "installation";
 pub enum Severity {
     /// Nothing needs to be done.
     Passed,
+    /// The installation works, but lacks something that production needs.
+    Advice,
     /// The installation works, but needs attention.
     Warning,
     /// Something does not work, or is about to stop.
@@ -49,7 +56,8 @@ pub enum Severity {
 pub struct Finding {
     /// The topic.
     pub check: Check,
-    /// A server, a store group, a tenant cluster, a node provider, `agents` or `installation`.
+    /// A server, a store group, a tenant cluster, a node provider, `agents`, `installation`, or an item of the
+    /// checklist.
     pub subject: String,
     /// The outcome.
     pub status: Severity,
@@ -77,6 +85,14 @@ impl Finding {
 
     fn fail(self, remedy: &str) -> Self {
         self.raise(Severity::Failed, remedy)
+    }
+
+    fn advise(self, remedy: &str) -> Self {
+        self.raise(Severity::Advice, remedy)
+    }
+
+    fn advise_if(self, condition: bool, remedy: &str) -> Self {
+        if condition { self.advise(remedy) } else { self }
     }
 
     fn warn_if(self, condition: bool, remedy: &str) -> Self {
@@ -120,6 +136,10 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
         findings.push(Finding::new(Check::Quorum, &format!("store group {name}"), message).fail(&remedy));
     }
 
+    for (name, region) in &facts.unrepaired_groups {
+        findings.push(unrepaired_group(name, region));
+    }
+
     findings.extend(versions(facts));
     findings.extend(facts.moves.iter().filter_map(|running| stuck_move(running, facts, now)));
     findings.extend(agents(&facts.agents));
@@ -148,6 +168,8 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     }
     let of_group = |(name, status): (&String, _)| backups(Some(name), status, now);
     findings.extend(facts.group_backups.iter().map(of_group));
+    findings.extend(facts.kit.as_ref().map(|latest| kit(latest, now)));
+    findings.extend(checklist::evaluate(facts));
 
     for server in &facts.servers {
         findings.extend(ports(server, facts));
@@ -255,6 +277,16 @@ fn regional_quorum(name: &str, voters: &[String], facts: &InstallationFacts) -> 
         .warn_if(total < 3, "Give it three voters with `hanse store-group update`.")
 }
 
+fn unrepaired_group(name: &str, region: &str) -> Finding {
+    let remedy = format!(
+        "It is restored once a server of region {region} can read a scheduled backup of it. Add one with `hanse \
+         server join`, and see \"Restore an installation\" in docs/guides/backup.md. Without such a backup, run `{}`.",
+        repair_command(name)
+    );
+    let message = "it has had no data since the installation was restored";
+    Finding::new(Check::Quorum, &format!("store group {name}"), message).fail(&remedy)
+}
+
 fn stuck_move(running: &MoveFacts, facts: &InstallationFacts, now: Timestamp) -> Option<Finding> {
     let MoveFacts {
         project,
@@ -323,6 +355,13 @@ fn backups(group: Option<&str>, status: &BackupStatus, now: Timestamp) -> Findin
     if let Some(location) = &status.location {
         message = format!("{message}, and is kept {location}");
     }
+
+    let since_read = status.verified_at.map(|time| now.since(time));
+    match since_read {
+        Some(time) => message = format!("{message}; it was read back {} ago", age(time)),
+        None if status.latest.is_some() => message.push_str("; it has not been read back"),
+        None => {}
+    }
     if let Some(failure) = status.failure() {
         message = format!("{message}; {}", failure.message);
     }
@@ -345,10 +384,29 @@ fn backups(group: Option<&str>, status: &BackupStatus, now: Timestamp) -> Findin
             &format!("Wait for the first backup, which the leader of {taken_by} takes."),
         )
         .warn_if(
+            since_read.is_none_or(|time| time > VERIFY_INTERVAL + MAX_BACKUP_DELAY),
+            &format!("It is not known whether the backup can be read. Read the log of the leader of {taken_by}."),
+        )
+        .warn_if(
             !status.location.as_ref().is_some_and(BackupLocation::is_redundant),
             "The backup may be lost with one server. Start or add a server that may have a copy (see `hanse storage \
              get`), or choose a bucket with `hanse storage set`.",
         )
+}
+
+fn kit(latest: &KitFacts, now: Timestamp) -> Finding {
+    let remedy = "Run `hanse kit export FILE` on a server, and keep the file away from the servers and the backups.";
+    let Some(exported_at) = latest.exported_at else {
+        let message = "there is no recovery kit, so no backup can be restored if all servers are lost";
+        return Finding::new(Check::Kit, INSTALLATION, message).advise(remedy);
+    };
+
+    let exported = format!("the recovery kit from {} ago", age(now.since(exported_at)));
+    if latest.changes.is_empty() {
+        return Finding::new(Check::Kit, INSTALLATION, format!("{exported} is current"));
+    }
+    let message = format!("{exported} is stale: {}", latest.changes.join("; "));
+    Finding::new(Check::Kit, INSTALLATION, message).warn(remedy)
 }
 
 fn ports(server: &ServerFacts, facts: &InstallationFacts) -> Vec<Finding> {

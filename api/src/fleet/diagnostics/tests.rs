@@ -25,7 +25,8 @@ fn healthy() -> Value {
     json!({
         "fullStores": [], "nearlyFullStores": [], "blockedTenants": [], "sharedNetworks": {},
         "observer": "a", "servers": servers, "agents": [agent], "regionalGroups": {}, "cutOffGroups": {},
-        "lacksBackups": false, "groupBackups": {}, "restoreCommands": {},
+        "lacksBackups": false, "groupBackups": {}, "restoreCommands": {}, "unrepairedGroups": {},
+        "kit": {"exportedAt": "1970-01-01T00:00:00Z", "changes": []},
     })
 }
 
@@ -36,7 +37,10 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
     let day = |date: &str| json!(format!("{date}T00:00:00Z"));
     let backup_on = |servers: Value| {
         let latest = json!({"name": "one", "time": day("1970-01-01"), "sizeBytes": 1});
-        json!({"local": {"latest": latest, "location": {"servers": servers}, "nextTime": day("2999-01-01")}})
+        json!({"local": {
+            "latest": latest, "location": {"servers": servers}, "nextTime": day("2999-01-01"),
+            "verifiedAt": day("1970-01-01"),
+        }})
     };
     for (path, value, expected) in [
         ("/observer", json!("b"), ""),
@@ -53,6 +57,9 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
         ("/groupBackups", backup_on(json!({"a": "eu"})), "backups Warning"),
         ("/groupBackups", backup_on(json!({"a": "eu", "b": "eu"})), ""),
         ("/restoreCommands", json!({"local": "restore it"}), "backups Failed"),
+        ("/unrepairedGroups", json!({"local": "eu"}), "quorum Failed"),
+        ("/kit", json!({}), "kit Advice"),
+        ("/kit/changes", json!(["the keyring has changed"]), "kit Warning"),
         ("voter", json!(false), "quorum Warning"),
         ("groups/management/appliedIndex", json!(1), "quorum Warning"),
         ("differingSettings", json!(["oidc"]), "configuration Warning"),
@@ -111,6 +118,7 @@ fn verdict_names_the_most_urgent_problem_first() {
     let first = healthy()["servers"][0].take();
     for (path, value, expected, check) in [
         ("/observer", json!("a"), Verdict::Healthy, None),
+        ("/kit", json!({}), Verdict::Healthy, None),
         ("/agents/0/online", json!(false), Verdict::Degraded, Some("agents")),
         ("/servers/1", down.clone(), Verdict::Degraded, Some("ports")),
         (
@@ -203,5 +211,63 @@ fn handover_that_takes_minutes_fails() {
         let findings = evaluate(&facts, Timestamp::from_millis(seconds * 1000));
         let finding = findings.iter().find(|finding| finding.message.ends_with("shop/web"));
         assert_eq!(finding.map(|finding| finding.status), expected);
+    }
+}
+
+#[test]
+fn backup_that_has_not_been_read_recently_does_not_pass() {
+    let read = json!("1970-01-01T00:00:00Z");
+    for (verified_at, hours, expected) in [
+        (&read, 8, Severity::Passed),
+        (&read, 9, Severity::Warning),
+        (&Value::Null, 0, Severity::Warning),
+    ] {
+        let facts = json!({"backups": {
+            "latest": {"name": "one", "time": read, "sizeBytes": 1}, "location": {"url": "s3://bucket"},
+            "nextTime": "2999-01-01T00:00:00Z", "verifiedAt": verified_at,
+        }});
+
+        let now = Timestamp::from_millis(hours * 3_600_000);
+        let findings = evaluate(&serde_json::from_value(facts).unwrap(), now);
+        assert_eq!(findings[0].status, expected, "{verified_at} after {hours} h");
+    }
+}
+
+#[test]
+fn each_gap_in_the_checklist_is_only_advice() {
+    let mut ready = healthy();
+    for server in ready["servers"].as_array_mut().unwrap() {
+        server["health"]["features"] = json!(["Metrics", "SingleSignOn", "PublicCertificate", "AuditSink"]);
+    }
+    ready["backups"] = json!({
+        "latest": {"name": "one", "time": "1970-01-01T00:00:00Z", "sizeBytes": 1}, "location": {"url": "s3://bucket"},
+        "nextTime": "2999-01-01T00:00:00Z", "verifiedAt": "1970-01-01T00:00:00Z",
+    });
+    ready["serverRegions"] = json!({"a": "eu", "b": "us", "c": "ap"});
+    ready["checklist"] = json!({
+        "hostRegions": ["eu", "us"], "unisolatedHosts": [],
+        "unlimitedProjects": [], "drilledRegions": ["eu", "us", "ap"],
+    });
+
+    let features = "metrics, single sign-on, public certificate, audit log";
+    let on_servers = json!({"servers": {"a": "eu", "b": "us"}});
+    for (path, value, expected) in [
+        ("/observer", json!("a"), ""),
+        ("/serverRegions/b", json!("eu"), "voters"),
+        ("/checklist/hostRegions", json!(["eu"]), "hosts"),
+        ("/checklist/drilledRegions", json!(["eu", "us"]), "drills"),
+        ("/checklist/unisolatedHosts", json!(["lab"]), "isolation"),
+        ("/checklist/unlimitedProjects", json!(["shop"]), "quotas"),
+        ("/backups/location", on_servers, "storage"),
+        ("/servers/1/health/features", json!([]), features),
+    ] {
+        let mut facts = ready.clone();
+        *facts.pointer_mut(path).unwrap() = value;
+        let mut findings = evaluate(&serde_json::from_value(facts).unwrap(), Timestamp::from_millis(1));
+        findings.retain(|finding| finding.status != Severity::Passed);
+
+        let subjects = Vec::from_iter(findings.iter().map(|finding| finding.subject.as_str()));
+        assert_eq!(subjects.join(", "), expected, "{path}");
+        assert!(findings.iter().all(|finding| finding.status == Severity::Advice));
     }
 }

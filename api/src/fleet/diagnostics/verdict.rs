@@ -6,7 +6,7 @@ use super::rules::{Finding, INSTALLATION, Severity};
 /// The state of the whole installation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Every check has passed.
+    /// Every check has passed, or only has advice.
     Healthy,
     /// It accepts changes, but a check has not passed.
     Degraded,
@@ -21,7 +21,7 @@ pub fn judge<'a>(facts: &InstallationFacts, findings: &'a [Finding]) -> (Verdict
     let is_outage = |finding: &Finding| {
         finding.status == Severity::Failed && finding.check == Check::Quorum && finding.subject == INSTALLATION
     };
-    let mut problems = Vec::from_iter(findings.iter().filter(|finding| finding.status != Severity::Passed));
+    let mut problems = Vec::from_iter(findings.iter().filter(|finding| finding.status >= Severity::Warning));
     problems.sort_by_key(|finding| std::cmp::Reverse((is_outage(finding), finding.status)));
 
     let verdict = match problems.first() {

@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 pub(crate) enum BackupCommand {
     /// Write an online backup of the installation or of one tenant cluster
     Create(BackupArgs),
-    /// Restore a server's data directory offline, or one tenant cluster online
+    /// Restore tenant clusters from a backup file (for a whole installation, see `hanse server restore`)
     Restore(RestoreArgs),
     /// Show or change when backups are taken, and for how long they are kept
     Schedule(ScheduleArgs),

@@ -49,7 +49,7 @@ pub(crate) enum KeyringCommand {
     },
     /// Print the current CA certificates for clients, and update this login with them
     Trust,
-    /// Print, in clear text, the secret keys that a restore from a backup needs (run on a server's host)
+    /// Print the keyring in clear text, to replace the keyring file of a server (run on a server's host)
     #[cfg(feature = "server")]
     Export {
         /// Configuration file of the server
@@ -135,9 +135,9 @@ fn deletion_warning(status: &KeyringStatus, id: &str, force: bool) -> Result<Str
     }
 
     let mut warning = format!(
-        "without the key {id}, backups from before {} can be restored only with a keyring that you have exported \
-         before now; kubeconfigs, scoped tokens and logins to applications from before then stop working, until their \
-         users run `hanse connect` or log in again",
+        "without the key {id}, backups from before {} can be restored only with a recovery kit that you have \
+         exported before now; kubeconfigs, scoped tokens and logins to applications from before then stop working, \
+         until their users run `hanse connect` or log in again",
         retirement.time
     );
     if force && retirement.dependent_count > 0 {
@@ -218,12 +218,12 @@ async fn take_step(app: &App, step: KeyringStep, generation: u64, force: bool, t
     });
 
     print_status(app, &status)?;
-    app.output.note(match step {
-        KeyringStep::DeleteEncryptionKey => {
-            "keep your previous export of the keyring for as long as you keep older backups"
-        }
-        _ => "save `hanse server keyring export` from a server in a safe place: later backups need it for a restore",
-    });
+    app.output
+        .note("run `hanse kit export FILE` on a server, because later backups need the new keyring");
+    if step == KeyringStep::DeleteEncryptionKey {
+        app.output
+            .note("keep your previous recovery kit for as long as you keep older backups");
+    }
     Ok(())
 }
 

@@ -22,6 +22,8 @@ pub(crate) mod drill;
 mod install;
 pub(crate) mod keyring;
 #[cfg(feature = "server")]
+pub(crate) mod kit;
+#[cfg(feature = "server")]
 pub(crate) mod load_balancer;
 pub(crate) mod placement_policy;
 #[cfg(feature = "server")]

@@ -1,8 +1,7 @@
-//! `hanse backup restore`: restores a data directory offline, or one tenant's key space online
-//! (docs/design/backups.md).
+//! `hanse backup restore`: restores tenant clusters in a running installation (docs/design/backups.md).
 //!
-//! For an online restore, the client verifies the whole file first, decrypts it locally, and uploads only the tenant's
-//! part. It then follows the restore like that of a snapshot.
+//! The client verifies the whole file first, decrypts it locally, and uploads only the tenant's part. It then follows
+//! the restore like that of a snapshot.
 
 use super::backup::{PassphraseArgs, TenantNames, backup_error, is_encrypted, print_summary, read_passphrase};
 use crate::app::App;
@@ -49,19 +48,16 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) struct RestoreArgs {
     /// Backup file written by `hanse backup create`
     pub(crate) file: PathBuf,
-    /// Configuration of the server whose empty data directory is restored (see docs/guides/backup.md)
-    #[arg(long, value_name = "FILE", required_unless_present_any = ["check", "tenant", "store_group"])]
-    pub(crate) config: Option<PathBuf>,
     /// Only verify the file and show a summary of its contents
-    #[arg(long, conflicts_with = "config")]
+    #[arg(long, required_unless_present_any = ["tenant", "store_group"])]
     pub(crate) check: bool,
     /// Restore this tenant cluster in the running installation, replacing its current data
     #[arg(long, value_name = flags::TENANT, value_parser = flags::parse_name, group = flags::IN_PROJECT)]
-    #[arg(conflicts_with_all = ["config", "check"])]
+    #[arg(conflicts_with = "check")]
     pub(crate) tenant: Option<String>,
     /// Restore every tenant cluster of this store group in the running installation, replacing their current data
     #[arg(long, value_name = "GROUP", value_parser = flags::parse_name)]
-    #[arg(conflicts_with_all = ["config", "check", "tenant"])]
+    #[arg(conflicts_with_all = ["check", "tenant"])]
     pub(crate) store_group: Option<String>,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
@@ -87,43 +83,13 @@ pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
     if let Some(tenant) = &args.tenant {
         return restore_tenant(app, args, tenant, passphrase).await;
     }
-    let Some(config) = &args.config else {
-        let summary = offline::verify(&args.file, passphrase.as_deref()).map_err(backup_error)?;
-        return print_summary(
-            &app.output,
-            args.output.output,
-            &args.file,
-            &summary,
-            &TenantNames::new(),
-        );
-    };
 
-    let step = Step::start(app.output, &app.clock, "restore");
-    let restored = offline::restore(config, &args.file, passphrase.as_deref(), &app.clock).await;
-    let restored = restored.map_err(backup_error)?;
-    step.done(&format!("hash {:016x} matches the backup", restored.summary.hash()));
-
-    for warning in &restored.warnings {
-        app.output.note(&format!("warning: {warning}"));
-    }
-    app.output.note(
-        "all tenant clusters get new keys, because theirs may have been retired after the backup. Tell their owners to \
-         create their service account tokens and client certificates again, and to restart the pods of vClusters",
-    );
-    app.output
-        .note("next, run `hanse server recover` here, start this server, and let the others join it");
-    if restored.servers.len() > 1 {
-        app.output.note(&format!(
-            "or, if their [[member]] sections are identical, restore the same file on each of {}, then start them",
-            restored.servers.join(", ")
-        ));
-    }
-
+    let summary = offline::verify(&args.file, passphrase.as_deref()).map_err(backup_error)?;
     print_summary(
         &app.output,
         args.output.output,
         &args.file,
-        &restored.summary,
+        &summary,
         &TenantNames::new(),
     )
 }

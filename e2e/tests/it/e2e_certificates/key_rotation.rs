@@ -284,23 +284,22 @@ fn new_encryption_key_reaches_members_and_restores_but_not_a_removed_server() ->
     site.check_secrets(1)?;
     site.check_secrets(2)?;
     site.hanse("backup create ~/new.backup --no-encrypt")?;
-    let exported = site.hanse("server keyring export --config ~/s2/server.toml")?;
-    site.rejects(
-        "backup restore ~/new.backup --config ~/s3/server.toml",
-        "sealed with another key",
-    )?;
+    site.installation.export_kit("--config s3/server.toml --offline")?;
+    fs::rename(site.path("hanse.kit"), site.path("removed.kit"))?;
+    site.installation.export_kit("--config s1/server.toml")?;
 
     site.kill("s1")?;
     site.kill("s2")?;
-    fs::remove_file(site.path("s1/server-key.keyring"))?;
+    site.kill("s3")?;
+    let restore = |backup: &str| Installation::restore_line(&format!("--backup-file {backup}.backup --dir s1"));
+    fs::remove_dir_all(site.path("s1"))?;
     site.rejects(
-        "backup restore ~/new.backup --config ~/s1/server.toml",
-        "hanse server keyring export",
+        &restore("new").replace("hanse.kit", "removed.kit"),
+        "lacks the encryption key",
     )?;
-    site.write("s1/server-key.keyring", &exported)?;
     for backup in ["old", "new"] {
-        fs::remove_dir_all(site.path("s1/data"))?;
-        site.hanse(&format!("backup restore ~/{backup}.backup --config ~/s1/server.toml"))?;
+        fs::remove_dir_all(site.path("s1"))?;
+        site.hanse(&restore(backup))?;
     }
     site.start("s1")?;
     site.check_secrets(1)?;

@@ -2,7 +2,7 @@
 
 use super::key_rotation::Site;
 use anyhow::{Result, ensure};
-use hanse_e2e::{Background, wait_for_text};
+use hanse_e2e::{Background, Installation, wait_for_text};
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::tool;
 use serde_json::Value;
@@ -81,18 +81,26 @@ fn key_service_encrypts_the_keyring_and_only_a_starting_server_needs_it() -> Res
     let _plugin = start_plugin(&site)?;
     site.check_secrets(2)?;
 
-    // An export restores a backup without the key service's earlier keys, and is encrypted at the next start.
+    // A kit restores a backup without the key service's earlier keys.
     site.wait_for("backup create ~/all.backup --no-encrypt")?;
+    site.installation.export_kit("--config s1/server.toml")?;
     let exported = site.hanse("server keyring export --config ~/s2/server.toml")?;
     site.kill("s1")?;
     site.kill("s2")?;
     site.write("deny-k2", "")?;
     site.write("current", "k3")?;
-    fs::remove_dir_all(site.path("s1/data"))?;
-    let restore = "backup restore ~/all.backup --config ~/s1/server.toml";
-    site.rejects(restore, "access to k2 is denied")?;
+    site.rejects(
+        "server keyring export --config ~/s1/server.toml",
+        "access to k2 is denied",
+    )?;
+
+    fs::remove_dir_all(site.path("s1"))?;
+    let flags = "--backup-file all.backup --dir s1 --kms-socket ~/kms.sock";
+    site.hanse(&Installation::restore_line(flags))?;
+    check_encrypted(&site, "s1", "k3")?;
+
+    // An export of the keyring replaces the file, and is encrypted at the next start.
     site.write("s1/server-key.keyring", &exported)?;
-    site.hanse(restore)?;
     site.start("s1")?;
     site.check_secrets(1)?;
     check_encrypted(&site, "s1", "k3")?;

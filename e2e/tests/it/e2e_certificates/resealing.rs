@@ -65,13 +65,14 @@ fn rotation_disturbs_no_tenant_and_the_old_key_is_deleted_once_nothing_needs_it(
         "the tenant cluster has restarted"
     );
 
+    site.export_kit("--config h/regions/eu/server.toml")?;
+
     // After a restart, no cache has what the old key had opened.
     for region in ["eu", "us", "ap"] {
         site.process("server", region)?.kill()?;
     }
-    let config = site.region_dir("eu").join("server.toml");
-    let restore = format!("backup restore before.backup --config {}", config.display());
-    ensure_fails(site.hanse(&restore), "an export from before the deletion")?;
+    let restore = Installation::restore_line("--backup-file before.backup --dir restored");
+    ensure_fails(site.hanse(&restore), "after it was deleted")?;
     site.ensure_up()?;
 
     wait_for_text("c2VjcmV0", || {

@@ -11,12 +11,14 @@ use std::time::{Duration, Instant};
 
 /// The machines of the guide. Each is named after its region.
 const SERVERS: [&str; 3] = ["eu", "us", "ap"];
-/// Maximum number of commands from bare machines to a tenant cluster.
+/// Maximum number of commands from bare machines to a tenant cluster and a recovery kit.
 const MAX_COMMANDS: usize = 5;
 /// Finds the program in the home directory until it is installed, and responds to a prompt with the file `token`.
 const PREAMBLE: &str = "PATH=$PATH:$HOME; [ ! -e token ] || exec < token";
 /// Hands the token of the first machine to the others, as the reader does by pasting it.
 const SHARE_TOKEN: &str = "cp ~/.config/hanse/join.token token; scp token us:; scp token ap:; rm token";
+/// Writes the file `passphrase`.
+const SAVE_PASSPHRASE: &str = "umask 077; echo correct-horse-battery-staple > passphrase";
 /// Lists the API servers that run as a user other than root.
 const API_SERVERS: &str = "find /proc/*/comm ! -user root -exec grep -l kube-apiserver {} + || true";
 
@@ -98,23 +100,30 @@ struct Guide {
     join_us: Block,
     join_ap: Block,
     create: Block,
+    kit: Block,
 }
 
 impl Guide {
     fn read() -> Result<Self> {
         let blocks = guide::blocks(&read("docs/guides/install-machines.md")?);
-        let blocks: [Block; 4] = blocks.try_into().ok().context("the guide must have four blocks")?;
-        let [init, join_us, join_ap, create] = blocks;
+        let blocks: [Block; 5] = blocks.try_into().ok().context("the guide must have five blocks")?;
+        let [init, join_us, join_ap, create, mut kit] = blocks;
+
+        // A reader types the passphrase.
+        kit.script = kit
+            .script
+            .replace("kit export ", "kit export --passphrase-file passphrase ");
         Ok(Self {
             init,
             join_us,
             join_ap,
             create,
+            kit,
         })
     }
 
     fn commands(&self) -> usize {
-        let blocks = [&self.init, &self.join_us, &self.join_ap, &self.create];
+        let blocks = [&self.init, &self.join_us, &self.join_ap, &self.create, &self.kit];
         let lines = blocks.into_iter().flat_map(|block| block.script.lines());
         lines.filter(|line| !line.starts_with('#')).count()
     }
@@ -241,7 +250,8 @@ fn guide_turns_three_bare_machines_into_a_tenant_that_survives_its_region() -> R
         machines.run("eu", SHARE_TOKEN)?;
         check_mistakes(machines, &guide.join_us.script)?;
 
-        for block in [&guide.join_us, &guide.join_ap, &guide.create] {
+        machines.run("eu", SAVE_PASSPHRASE)?;
+        for block in [&guide.join_us, &guide.join_ap, &guide.create, &guide.kit] {
             elapsed += run_block(machines, block)?;
         }
         println!(
@@ -249,6 +259,7 @@ fn guide_turns_three_bare_machines_into_a_tenant_that_survives_its_region() -> R
             guide.commands()
         );
 
+        machines.wait_until("eu", "(hanse doctor || true) | grep '^kit .* Passed'")?;
         check_defaults(machines)?;
         check_repetition(machines, &guide)?;
         lose_the_tenants_region(machines)
@@ -309,7 +320,7 @@ fn install_behind_a_load_balancer(machines: &Machines, guide: &Guide) -> Result<
 
 fn restart_under_load(machines: &Machines) -> Result<()> {
     // A reader types the passphrase.
-    machines.run("eu", "umask 077; echo correct-horse-battery-staple > passphrase")?;
+    machines.run("eu", SAVE_PASSPHRASE)?;
     let text = read("docs/guides/upgrade-hanse.md")?.replace(
         "hanse backup create ",
         "hanse backup create --passphrase-file passphrase ",

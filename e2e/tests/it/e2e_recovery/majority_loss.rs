@@ -3,7 +3,6 @@
 
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::joining_server::{JoiningServer, path_arg, wait_for_voters};
-use hanse_e2e::loopback_machines::Machines;
 use hanse_e2e::{Installation, wait_for_text};
 use hanse_testkit::Run as _;
 use hanse_testkit::blocking::eventually;
@@ -202,42 +201,4 @@ fn one_survivor_recovers_the_installation_and_locks_out_the_others() -> Result<(
     write(installation, &shop, "replicated")?;
     drop((survivor, replacement));
     owner.finish()
-}
-
-/// Follows docs/guides/backup.md, with the saved directory of the first server and then with that of a joined one.
-#[test]
-fn backup_restores_an_installation_that_was_created_by_init_and_join() -> Result<()> {
-    let mut machines = Machines::new()?;
-    let grow = |machines: &mut Machines, n: u8, via: u8| {
-        eventually("a token", || {
-            machines.run(&format!("server token create --region r{n} > token"))
-        })?;
-        machines.start_server(&format!("s{n}"), &machines.join(n, via))?;
-        machines.wait_for_online("server", 2)
-    };
-    machines.start_server("s1", &machines.init(1))?;
-    eventually("the login", || machines.login(1))?;
-    grow(&mut machines, 2, 1)?;
-    machines.run("user create kept")?;
-    let save = "cp s1/admin.key .; for s in s1 s2; do tar -C $s --exclude ./data -czf $s.tar.gz .; done";
-    machines.command(save, "backup create all.backup --no-encrypt").run()?;
-    for (n, other) in [(1, 2), (2, 1)] {
-        machines.kill("s1")?;
-        machines.kill("s2")?;
-        let config = format!("--config s{n}/server.toml");
-        let unpack = format!("rm -r s1 s2; mkdir s{n}; tar -C s{n} -xzf s{n}.tar.gz");
-        machines
-            .command(&unpack, &format!("backup restore all.backup {config}"))
-            .run()?;
-        machines.run(&format!("server recover --yes {config}"))?;
-        machines.spawn(&format!("s{n}"), &format!("server {config}"))?;
-        let login = format!(
-            "login {} --ca-file s{n}/ca.pem --access-key-file admin.key",
-            machines.url(n)
-        );
-        eventually("the login", || machines.run(&login))?;
-        grow(&mut machines, other, n)?;
-        ensure!(machines.run("user list")?.contains("kept"));
-    }
-    Ok(())
 }

@@ -7,3 +7,4 @@ mod majority_loss;
 mod restore_controllers;
 pub(crate) mod restore_intents;
 mod restore_tenant;
+mod total_loss;

@@ -58,7 +58,7 @@ fn service_follows_a_rollout_after_each_restore() -> Result<()> {
         if case == "tenant" {
             site.hanse("backup restore all.backup --tenant shop --yes")?;
         } else {
-            lose_and_restore(&site, "all.backup")?;
+            lose_and_restore(&site, "us", "all.backup")?;
         }
         wait_for_pods(&site, &shop, "the pods of the backup", |pods| *pods == saved)?;
         eventually("a rollout", || site.kubectl(&shop, "rollout restart deployment web"))?;

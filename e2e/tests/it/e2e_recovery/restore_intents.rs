@@ -11,17 +11,25 @@ use std::time::Duration;
 /// Timeout for tenants to start or stop on a slow machine.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(240);
 
-pub(crate) fn lose_and_restore(installation: &Installation, backup: &str) -> Result<()> {
-    for region in REGIONS {
-        installation.process("server", region)?.kill()?;
+/// Exports the kit of the server in `region`, kills all servers that still run, and erases that one.
+pub(crate) fn lose_servers(installation: &Installation, region: &str) -> Result<()> {
+    installation.export_kit(&format!("--config h/regions/{region}/server.toml"))?;
+    for server in REGIONS
+        .iter()
+        .filter_map(|name| installation.process("server", name).ok())
+    {
+        server.kill()?;
     }
-    for region in REGIONS {
-        let dir = installation.region_dir(region);
-        fs::remove_dir_all(dir.join("server"))?;
-        let config = dir.join("server.toml").display().to_string();
-        installation.hanse(&["backup", "restore", backup, "--config", &config])?;
-    }
-    installation.ensure_up().map(|_| ())
+    installation.erase_server(region)
+}
+
+/// Loses all servers, and restores the file `backup` on that of `region`, which stays the only one.
+pub(crate) fn lose_and_restore(installation: &Installation, region: &str, backup: &str) -> Result<()> {
+    lose_servers(installation, region)?;
+
+    let flags = format!("--backup-file {backup} --dir h/regions/{region}");
+    installation.hanse(&Installation::restore_line(&flags))?;
+    installation.hanse(&["start", region]).map(drop)
 }
 
 /// Returns the IDs of the tenants that have a process or a directory on the host.
@@ -72,7 +80,7 @@ fn restored_state_wins_over_the_agents_intent_after_each_restore() -> Result<()>
         installation.hanse("create b --region us --simulated-nodes 0")?;
         let seen = write(&installation, &kept, "lost")?;
         ensure!(hosted(&installation)? != expected);
-        lose_and_restore(&installation, &backup)?;
+        lose_and_restore(&installation, "us", &backup)?;
         eventually_within("a to start and b to be removed", RESTORE_TIMEOUT, || {
             let found = hosted(&installation)?;
             ensure!(found == expected, "round {round}: {found:?} instead of {expected:?}");

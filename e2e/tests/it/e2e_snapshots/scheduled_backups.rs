@@ -53,14 +53,8 @@ fn doctor_warns(machines: &Machines) -> Result<bool> {
     Ok(report.contains("there is no scheduled backup"))
 }
 
-/// Destroys the only server, and restores it as the guide describes. It must have the project `kept`. `source` has the
-/// options that name the storage.
-pub(crate) fn lose_and_restore(machines: &mut Machines, source: &str) -> Result<()> {
-    machines.kill("s1")?;
-    shell(
-        machines,
-        "tar -C s1 --exclude ./data -czf keys.tgz .; mv s1 lost; mkdir s1; tar -C s1 -xzf keys.tgz",
-    )?;
+/// Downloads the newest backup from the storage that the options in `source` name.
+pub(crate) fn check_download(machines: &Machines, source: &str) -> Result<()> {
     let list = machines.run(&format!("backup list --config s1/server.toml {source}"))?;
     ensure!(list.contains("Completed"), "{list}");
 
@@ -69,9 +63,19 @@ pub(crate) fn lose_and_restore(machines: &mut Machines, source: &str) -> Result<
     shell(machines, "umask 077; echo a long enough passphrase > phrase")?;
     machines.run(&format!("{download} --passphrase-file phrase"))?;
     ensure!(fs::read(machines.path("all.backup"))?.starts_with(b"age-encryption.org"));
-    machines.run("backup restore all.backup --config s1/server.toml --passphrase-file phrase")?;
-    machines.run("server recover --config s1/server.toml --yes")?;
-    machines.spawn("s1", "server --config s1/server.toml")?;
+    Ok(())
+}
+
+/// Destroys the only server, and restores it as the guide describes, with further `flags`. It must have the project
+/// `kept`.
+pub(crate) fn lose_and_restore(machines: &mut Machines, flags: &str) -> Result<()> {
+    shell(machines, "umask 077; echo a long enough passphrase > phrase")?;
+    machines.run("kit export kit --config s1/server.toml --passphrase-file phrase")?;
+    machines.kill("s1")?;
+    shell(machines, "mv s1 lost")?;
+
+    let restore = format!("server restore --kit kit --passphrase-file phrase --dir s1 --yes {flags}");
+    machines.start_server("s1", &restore)?;
     ensure!(eventually("the server", || machines.run("project list"))?.contains("kept"));
     Ok(())
 }
@@ -130,6 +134,7 @@ fn lost_installation_is_restored_from_its_storage_after_a_key_rotation() -> Resu
         &machines,
         &format!("cmp first.backup older.backup && truncate -s -1 {BACKUPS}/{second}.age"),
     )?;
+    check_download(&machines, "--storage s1/data/storage")?;
     lose_and_restore(&mut machines, "--storage lost/data/storage")
 }
 
@@ -157,10 +162,10 @@ fn group_that_waits_for_a_restore_keeps_its_backups() -> Result<()> {
 
     step(&site, "backup schedule --off")?;
     step(&site, "backup create all.backup --no-encrypt")?;
-    restore_intents::lose_and_restore(&site, "all.backup")?;
 
-    // A repair that finds the backups restores the group by itself.
+    // Servers that find the backups restore the group by themselves.
     site.run(&format!("mv {storage} hidden"))?;
+    restore_intents::lose_and_restore(&site, "eu", "all.backup")?;
     repair(&site, "eu-local", "no data")?;
     site.run(&format!("mv hidden {storage}"))?;
 

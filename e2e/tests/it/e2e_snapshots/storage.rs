@@ -1,6 +1,6 @@
 //! Storage and scheduled backups with a real S3 server, and with several servers.
 
-use super::scheduled_backups::{lose_and_restore, schedule, shell, wait_for};
+use super::scheduled_backups::{check_download, lose_and_restore, schedule, shell, wait_for};
 use crate::e2e_recovery::restore_intents::{wait_for_restored_data, write};
 use crate::storage::conformance::{self, assert_fails, content, for_project};
 use anyhow::{Context as _, Result, ensure};
@@ -85,7 +85,9 @@ fn wrong_credentials_are_refused_and_a_lost_installation_is_restored_from_s3() -
         &format!("if grep -rq '{}' s1 s1.log; then exit 1; fi", S3Server::SECRET_KEY),
     )?;
 
-    lose_and_restore(&mut machines, &format!("--storage '{url}' --credentials-file good.env"))
+    check_download(&machines, &format!("--storage '{url}' --credentials-file good.env"))?;
+    // The kit names the bucket, and has its credentials.
+    lose_and_restore(&mut machines, "")
 }
 
 #[test]

@@ -2,8 +2,9 @@
 
 use super::content;
 use anyhow::{Context as _, Result, ensure};
-use hanse_crypto::pki::{cert_key_sha256, load_certs};
+use hanse_chaos_tests::joining_server::JoiningServer;
 use hanse_e2e::{Installation, REGIONS};
+use hanse_testkit::blocking::eventually;
 use hanse_testkit::repo_path;
 use std::fs;
 use std::path::Path;
@@ -40,29 +41,41 @@ pub fn save(site: &Installation) -> Result<()> {
 pub fn restore(fixture: &Path) -> Result<()> {
     let site = Installation::up()?;
     site.hanse("down")?;
-    let pki = |file: &str| fs::read_to_string(site.home().join("pki").join(file));
-    let replaced_admin = pki("admin.sha256")?;
     site.run("rm -rf h/regions/*/{server,agent} kubeconfig login.toml")?;
+    site.run("for region in h/regions/*; do mkdir -m 700 $region/agent; done")?;
     site.run(&format!("tar --no-same-owner -xzf {:?}", fixture.join(ARCHIVE)))?;
+
+    // The kit has the fixture's seal key, beside the CA and the server of this installation.
+    site.export_kit("--config h/regions/eu/server.toml --offline")?;
+    let mut flags = "--backup-file saved/all.backup --dir h/regions/eu".to_owned();
     for region in REGIONS {
-        let path = site.region_dir(region).join("server.toml");
-        let mut config = fs::read_to_string(&path)?.replace(&replaced_admin, &pki("admin.sha256")?);
-        // See "Replace a server's key" in docs/guides/certificates.md.
-        for (id, member) in (1..).zip(REGIONS) {
-            let key = cert_key_sha256(&load_certs(&pki(&format!("{member}-1.pem"))?)?[0])?;
-            let section = format!("[[member]]\nid = {id}\n");
-            ensure!(config.contains(&section), "{config}");
-            config = config.replace(&section, &format!("{section}key_sha256 = \"{key}\"\n"));
+        let storage = site.region_dir(region).join("server/storage");
+        if storage.exists() {
+            fs::rename(storage, site.scratch_path(&format!("old-{region}")))?;
+            flags = format!("{flags} --storage old-{region}");
         }
-        fs::write(&path, config)?;
-        site.hanse(&[
-            "backup",
-            "restore",
-            "saved/all.backup",
-            "--config",
-            &path.display().to_string(),
-        ])?;
+        site.erase_server(region)?;
     }
+    site.hanse(&Installation::restore_line(&flags))?;
+    site.hanse("start eu")?;
+
+    let ca = site.ca_file();
+    site.hanse(&[
+        "login",
+        &site.url(),
+        "--ca-file",
+        &ca,
+        "--access-key-file",
+        "h/pki/admin.key",
+    ])?;
+    for (subnet, region) in (1..).zip(REGIONS).skip(1) {
+        let mut server = JoiningServer::new(&site, &format!("{region}-1"), subnet, region);
+        server.dir = site.region_dir(region);
+        let token = server.token(&site, region)?;
+        eventually("the join", || server.join(&site, &token))?;
+        site.hanse(&["start", region])?;
+    }
+
     site.start("")?;
     content::wait_for(&site, "hanse connect shop/work")?;
     content::check(&site)?;

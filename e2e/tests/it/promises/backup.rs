@@ -1,10 +1,11 @@
 //! Takes a backup while clients write, and then destroys all servers. The restored installation must contain every
 //! write that was acknowledged before the backup began, including tenant data. Corrupt backup files must be rejected.
 
+use crate::e2e_recovery::restore_intents::lose_servers;
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
-use hanse_e2e::{Background, Installation, REGIONS, ensure_fails, wait_for_text};
+use hanse_e2e::{Background, Installation, ensure_fails, wait_for_text};
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::repo_path;
 use serde_json::Value;
@@ -13,9 +14,9 @@ use std::fs;
 /// Number of acknowledgements to wait for in each phase.
 const ACKS_PER_PHASE: usize = 20;
 
-/// Returns the command that restores a backup on the server of `region`.
-fn restore(region: &str, args: &str) -> String {
-    format!("backup restore {args} --config h/regions/{region}/server.toml")
+/// Returns the command that restores the installation in us, from the backup file in `args`.
+fn restore(args: &str) -> String {
+    Installation::restore_line(&format!("--dir h/regions/us --backup-file {args}"))
 }
 
 /// Checks that every command refuses the data directory and the backup of an older build, and changes neither.
@@ -33,7 +34,7 @@ fn check_older_format_refused(installation: &Installation) -> Result<()> {
         "server --config h/regions/eu/older.toml",
         "server recover --config h/regions/eu/older.toml",
         "store --data-dir older/data",
-        &restore("eu", "older/all.backup"),
+        &restore("older/all.backup"),
     ] {
         ensure_fails(
             installation.run(&format!("timeout 60 hanse {command}")),
@@ -44,11 +45,11 @@ fn check_older_format_refused(installation: &Installation) -> Result<()> {
     Ok(())
 }
 
-/// Checks that `hanse backup restore` rejects damaged files and a wrong passphrase, and leaves no data behind.
+/// Checks that `hanse server restore` rejects damaged files and a wrong passphrase, and leaves no data behind.
 fn check_corrupt_backups_rejected(installation: &Installation) -> Result<()> {
     let check_rejected = |args: &str, expected: &str| {
-        ensure_fails(installation.hanse(&restore("eu", args)), expected)?;
-        for entry in fs::read_dir(installation.region_dir("eu").join("server"))? {
+        ensure_fails(installation.hanse(&restore(args)), expected)?;
+        for entry in fs::read_dir(installation.region_dir("us").join("data"))? {
             let name = entry?.file_name();
             ensure!(name == "lock", "the rejected restore left {name:?}");
         }
@@ -56,7 +57,7 @@ fn check_corrupt_backups_rejected(installation: &Installation) -> Result<()> {
     };
     for (file, args) in [
         ("plain.backup", "bad"),
-        ("encrypted.backup", "bad --passphrase-file phrase"),
+        ("encrypted.backup", "bad --backup-passphrase-file phrase"),
     ] {
         let intact = fs::read(installation.scratch_path(file))?;
         let mut flipped = intact.clone();
@@ -70,24 +71,22 @@ fn check_corrupt_backups_rejected(installation: &Installation) -> Result<()> {
         }
     }
     installation.write("wrong", "another horse altogether\n")?;
-    check_rejected("encrypted.backup --passphrase-file wrong", "passphrase is not the one")
+    let wrong = "encrypted.backup --backup-passphrase-file wrong";
+    check_rejected(wrong, "passphrase is not the one")
 }
 
-/// Destroys all servers and their data while agents and tenants keep running, and restores the backup on each server.
-fn lose_and_restore(installation: &Installation, backup: &Value) -> Result<()> {
-    for region in REGIONS {
-        installation.process("server", region)?.kill()?;
-        fs::remove_dir_all(installation.region_dir(region).join("server"))?;
-        fs::create_dir(installation.region_dir(region).join("server"))?;
-    }
+/// Destroys all servers while agents and tenants keep running, and restores the backup on one.
+fn lose_and_restore(installation: &Installation) -> Result<()> {
+    lose_servers(installation, "us")?;
     check_corrupt_backups_rejected(installation)?;
     check_older_format_refused(installation)?;
-    for region in REGIONS {
-        let restored = installation.json(&restore(region, "encrypted.backup --passphrase-file phrase"))?;
-        ensure!(restored["hash"] == backup["hash"], "{restored} differs from {backup}");
-    }
-    ensure_fails(installation.hanse(&restore("eu", "plain.backup")), "holds data")?;
-    installation.ensure_up().map(drop)
+
+    installation.hanse(&restore("encrypted.backup --backup-passphrase-file phrase"))?;
+    ensure_fails(
+        installation.hanse(&restore("plain.backup")),
+        "has the files of a server",
+    )?;
+    installation.hanse("start us").map(drop)
 }
 
 /// Checks that a tenant backup contains only that tenant, and that errors for a missing tenant or directory include the
@@ -170,7 +169,7 @@ async fn lost_installation_is_restored_from_a_backup_taken_under_load() -> Resul
     writes.wait_for_acks(ACKS_PER_PHASE).await?;
     let before = writes.acknowledged();
     // The writes continue on the worker threads.
-    let backup = installation.json("backup create encrypted.backup --passphrase-file phrase")?;
+    installation.hanse("backup create encrypted.backup --passphrase-file phrase")?;
     writes.wait_for_acks(ACKS_PER_PHASE).await?;
     let last = writes.stop().await?.pop().context("no write was recorded")?;
     installation.hanse("backup create plain.backup --no-encrypt")?;
@@ -180,7 +179,7 @@ async fn lost_installation_is_restored_from_a_backup_taken_under_load() -> Resul
     );
     check_tenant_backup(&installation)?;
 
-    lose_and_restore(&installation, &backup)?;
+    lose_and_restore(&installation)?;
     // The API server survived the loss, and must not keep serving its cached state.
     let client = installation.client(&context).await?;
     let found = hanse_testkit::eventually("the restored state in the tenant", async || {

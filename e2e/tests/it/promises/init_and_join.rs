@@ -38,8 +38,18 @@ fn check_no_second_installation(machines: &mut Machines) -> Result<()> {
     machines.fails(&format!("{init} --start"), "data is gone")?;
     machines.fails(&init, "already has an installation")?;
 
-    machines.run("backup restore saved --config s1/server.toml")?;
-    machines.start_server("s1", &init)?;
+    // The keys have survived, so a kit can still be made.
+    let export = "kit export kit --config s1/server.toml --passphrase-file phrase";
+    ensure_fails(
+        machines.command("echo a long passphrase > phrase", export).run(),
+        "--offline",
+    )?;
+    machines.run(&format!("{export} --offline"))?;
+
+    let restore = "server restore --kit kit --passphrase-file phrase --backup-file saved --dir s1 --yes";
+    machines.fails(restore, "has the files of a server")?;
+    fs::rename(machines.path("s1"), machines.path("lost"))?;
+    machines.start_server("s1", restore)?;
     ensure!(machines.run("team list")?.contains("kept"));
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! Secret leak test. Canary secrets of every kind pass through a real installation with maximum logging and auditing.
 //!
 //! The test then searches for them in logs, command lines, environments, errors, the audit log, metrics, support
-//! bundles and an unencrypted backup. Each source must also contain a known non-secret value, which proves that the
-//! search is effective.
+//! bundles, an unencrypted backup and the file of a recovery kit. Each source must also contain a known non-secret
+//! value, which proves that the search is effective.
 
 use anyhow::{Context as _, Result, ensure};
 use hanse_e2e::{Installation, MANAGEMENT};
@@ -25,6 +25,7 @@ const VALUE: &str = "c4n4ry-value-three";
 const VALUE_BASE64: &str = "YzRuNHJ5LXZhbHVlLXRocmVl";
 const CLIENT_SECRET: &str = "c4n4ry-client-secret-four-0123456789";
 const GUESSED_KEY: &str = "c4n4ryguessfive";
+const KIT_PASSPHRASE: &str = "c4n4ry passphrase six";
 
 /// Samples the command lines and environments of all running processes.
 struct ProcessSampler {
@@ -184,6 +185,9 @@ fn secrets_do_not_leak() -> Result<()> {
     enable_verbose_logging(&installation)?;
     let processes = ProcessSampler::start();
     let (mut secrets, errors) = use_secrets(&installation)?;
+    installation.write("phrase", KIT_PASSPHRASE)?;
+    let export = "hanse kit export hanse.kit --config h/regions/eu/server.toml --passphrase-file phrase 2>&1";
+    let export = installation.run(export)?.into_bytes();
     let processes = processes.finish()?;
     secrets.push(secret_of(&fs::read_to_string(
         installation.home().join("pki/admin.key"),
@@ -196,6 +200,7 @@ fn secrets_do_not_leak() -> Result<()> {
             VALUE_BASE64,
             CLIENT_SECRET,
             GUESSED_KEY,
+            KIT_PASSPHRASE,
         ]
         .map(str::to_owned),
     );
@@ -210,8 +215,10 @@ fn secrets_do_not_leak() -> Result<()> {
     let metrics = ["--server", &url, "get", "--raw", "/metrics"];
     let metrics = installation.management(&metrics)?.into_bytes();
     let (bundle, local_bundles) = support_bundles(&installation)?;
-    let ca_key = fs::read_to_string(installation.home().join("pki/ca-key.pem"))?;
-    secrets.extend(ca_key.lines().nth(2).map(str::to_owned));
+    for name in ["ca-key.pem", "eu-1-key.pem"] {
+        let key = fs::read_to_string(installation.home().join("pki").join(name))?;
+        secrets.extend(key.lines().nth(2).map(str::to_owned));
+    }
     let mut logged = Vec::new();
     collect_logs(&installation.home(), false, &mut logged)?;
     for (source, text, marker) in [
@@ -222,6 +229,8 @@ fn secrets_do_not_leak() -> Result<()> {
         ("metrics", metrics, "hanse_gateway_requests_total"),
         ("a support bundle", bundle, "coordinatorEpoch"),
         ("local support bundles", local_bundles, "fsyncP99Ms"),
+        ("a recovery kit", fs::read(file("hanse.kit"))?, "age-encryption.org"),
+        ("the export of a kit", export, "recovery kit"),
         ("an unencrypted backup", fs::read(file("all.backup"))?, PUBLIC_MARKER),
     ] {
         let text = String::from_utf8_lossy(&text);

@@ -162,7 +162,7 @@ impl Owners {
 }
 
 /// Returns the rule for each of `paths`, by this server's replica.
-pub(super) async fn read(objects: &Objects, paths: &[String], now: Timestamp) -> Result<Vec<Rule>, ObjectError> {
+pub(crate) async fn read(objects: &Objects, paths: &[String], now: Timestamp) -> Result<Vec<Rule>, ObjectError> {
     let schedules = objects.api::<BackupSchedule>().local();
     let schedule = schedules.get_readable(BACKUP_SCHEDULE_NAME).await?;
     let retention_days = schedule.map(|schedule| u64::from(schedule.spec.retention_days));

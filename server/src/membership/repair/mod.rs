@@ -2,12 +2,14 @@
 //!
 //! **Flow.** The server that the plan names checks the plan again, commits the new generation, and starts it. A named
 //! voter takes over as the leader, and restores the tenant clusters that have no data.
+//! After the restore of an installation, `restored` requests the repairs.
 //!
 //! **Guarantees.** Nothing changes before that commit. Each generation is given to one member ID, which begins it only
 //! once. All progress is in the StoreGroup and in the group itself, so every step can be repeated. If the server is
 //! lost, another request replaces the repair, with a later generation.
 
 mod offers;
+mod restored;
 
 pub(crate) use offers::Offers;
 
@@ -67,8 +69,14 @@ impl Repairs {
         }
     }
 
-    /// Follows all repairs concurrently, until the future is dropped.
+    /// Runs until the future is dropped.
     pub(crate) async fn run(self) {
+        let requests = Box::pin(restored::request_repairs(&self.offers, &self.objects));
+        tokio::join!(self.follow_all(), requests);
+    }
+
+    /// Follows all repairs concurrently.
+    async fn follow_all(&self) {
         let mut changes = Changes::new(&self.objects, &self.clock, &[STORE_GROUPS]);
         let mut followed = BTreeSet::new();
         let mut running = FuturesUnordered::new();

@@ -33,7 +33,7 @@ pub(crate) struct SourceArgs {
 pub(crate) struct DoctorArgs {
     #[command(flatten)]
     source: SourceArgs,
-    /// Exit with code 1 on warnings too
+    /// Exit with code 1 on warnings too, but not on advice
     #[arg(long)]
     strict: bool,
     #[command(flatten)]
@@ -150,10 +150,13 @@ impl Report {
     }
 }
 
-/// Returns one line for each remedy, as in `  ports (eu-1, us-1): Start the server.`
+/// Returns one line for each remedy, as in `  ports (eu-1, us-1): Start the server.` The most urgent ones come first.
 fn remedy_lines(findings: &[Finding]) -> Vec<String> {
+    let mut with_remedy = Vec::from_iter(findings.iter().filter(|finding| !finding.remedy.is_empty()));
+    with_remedy.sort_by_key(|finding| std::cmp::Reverse(finding.status));
+
     let mut lines = Vec::new();
-    for finding in findings.iter().filter(|finding| !finding.remedy.is_empty()) {
+    for finding in with_remedy {
         let is_alike = |other: &&Finding| other.check == finding.check && other.remedy == finding.remedy;
         let subjects = BTreeSet::from_iter(findings.iter().filter(is_alike).map(|other| other.subject.as_str()));
         let subjects = Vec::from_iter(subjects).join(", ");

@@ -106,14 +106,7 @@ async fn submit(context: &Context, name: &str, request: &RepairRequest) -> ApiRe
             return Err(refusal(name, changed).into());
         }
 
-        let earlier = group.status.repair.take().unwrap_or_default();
-        group.status.repair = Some(Box::new(StoreRepair {
-            requested_at,
-            on: request.on.clone(),
-            plan: plan.clone(),
-            damaged_backups: earlier.damaged_backups,
-            ..StoreRepair::default()
-        }));
+        group.status.request_repair(plan.clone(), &request.on, requested_at);
         Ok(group.clone())
     };
     Ok(context.api::<StoreGroup>().update_with(name, record).await?)

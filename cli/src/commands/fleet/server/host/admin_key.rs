@@ -53,6 +53,28 @@ fn with_key(text: &str, id: &str, sha256: &str) -> String {
     out
 }
 
+/// A new access key of the initial administrator. Its ID is new too, so the earlier keys stay valid.
+pub(super) struct AdminKey {
+    pub(super) id: String,
+    /// SHA-256 of its secret.
+    pub(super) sha256: String,
+    /// The whole key, as a client sends it.
+    pub(super) text: String,
+}
+
+impl AdminKey {
+    pub(super) fn generate(app: &App) -> Self {
+        let id: String = app.rng.uuid().replace('-', "").chars().take(12).collect();
+        let id = format!("admin-{id}");
+        let secret = app.rng.token();
+        Self {
+            sha256: sha256_hex(secret.as_bytes()),
+            text: format!("{ACCESS_KEY_PREFIX}.{id}.{secret}"),
+            id,
+        }
+    }
+}
+
 /// Generates a key, writes its hash to the configuration, and prints the key.
 pub(crate) fn create_admin_key(app: &App, path: &Path) -> Result<()> {
     let check = |path: &Path| load::<ServerConfig>(path).map_err(|e| Error::usage(e.to_string()));
@@ -62,10 +84,8 @@ pub(crate) fn create_admin_key(app: &App, path: &Path) -> Result<()> {
     let metadata = std::fs::metadata(path).map_err(|e| Error::io("read", path, &e))?;
     let mode = metadata.permissions().mode() & 0o777;
 
-    let id: String = app.rng.uuid().replace('-', "").chars().take(12).collect();
-    let id = format!("admin-{id}");
-    let secret = app.rng.token();
-    let edited = with_key(&text, &id, &sha256_hex(secret.as_bytes()));
+    let key = AdminKey::generate(app);
+    let edited = with_key(&text, &key.id, &key.sha256);
     files::write(path, edited.as_bytes(), mode)?;
 
     if let Err(error) = check(path) {
@@ -80,7 +100,7 @@ pub(crate) fn create_admin_key(app: &App, path: &Path) -> Result<()> {
         "this key is shown only once. Restart the server to activate it on all servers. The previous key stays \
          valid until you revoke it (see `hanse key list --all-owners`)",
     );
-    app.output.line(&format!("{ACCESS_KEY_PREFIX}.{id}.{secret}"))
+    app.output.line(&key.text)
 }
 
 #[cfg(test)]

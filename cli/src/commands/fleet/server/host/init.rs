@@ -134,7 +134,7 @@ async fn set_up(app: &App, args: &InitArgs, dir: &ServerDir, founder: &Founder, 
 
 /// Logs the user in as the first administrator, and invites the servers that the installation still needs. It does
 /// nothing once that administrator's key has been moved away or revoked.
-async fn log_in_and_invite(app: &App, dir: &ServerDir, server: &InstalledServer) -> Result<()> {
+pub(super) async fn log_in_and_invite(app: &App, dir: &ServerDir, server: &InstalledServer) -> Result<()> {
     let Some(key) = files::read(&dir.admin_key())? else {
         return Ok(());
     };
@@ -268,7 +268,8 @@ async fn create_files(app: &App, dir: &ServerDir, founder: &Founder, mut config:
     dir.complete(&config, &cert.map_err(server_error)?)
 }
 
-fn print_next_steps(app: &App, args: &SetupArgs, dir: &ServerDir, url: &str) -> Result<()> {
+/// Prints how to start the server at `url`, to log in, and to add servers.
+pub(super) fn print_next_steps(app: &App, args: &SetupArgs, dir: &ServerDir, url: &str) -> Result<()> {
     if !args.start {
         dir.print_start_command(app)?;
     }

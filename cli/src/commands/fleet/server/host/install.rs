@@ -1,5 +1,5 @@
-//! The steps of `--install` that `server init` and `server join` share: the checks of a new server's machine, and the
-//! start of the server and of its host.
+//! The steps of `--install` that `server init`, `join` and `restore` share: the checks of a new server's machine, and
+//! the start of the server and of its host.
 
 use super::setup::{HOST_TOKEN_LIFETIME, ServerDir, SetupArgs, host_registration, new_host_token, server_error};
 use crate::app::App;

@@ -7,6 +7,7 @@ mod install;
 mod join;
 mod pod;
 mod recover;
+mod restore;
 mod setup;
 
 use crate::app::App;
@@ -28,6 +29,11 @@ pub(crate) enum HostCommand {
     Init(InitArgs),
     /// Join an installation as a new server, with a join token (run on the new host)
     Join(JoinArgs),
+    /// Restore a lost installation from its recovery kit and its newest backup (run on one new host)
+    ///
+    /// It shows what is lost, and asks. This machine becomes the only server, and the others join it afterwards. Read
+    /// "Restore an installation" in docs/guides/backup.md first.
+    Restore(Box<restore::RestoreArgs>),
     /// Stop and remove the services of this machine, and keep their data and keys (run on a server's host)
     Uninstall,
     /// Create the initial administrator's access key, or replace it to recover access (run on a server's host)
@@ -75,6 +81,7 @@ async fn run_subcommand(app: &App, command: &HostCommand) -> Result<Option<PathB
         HostCommand::Uninstall => Box::pin(uninstall_server(app)).await.map(|()| None),
         HostCommand::Init(args) => Ok(args.setup.start.then_some(init::init(app, args).await?)),
         HostCommand::Join(args) => Ok(args.setup.start.then_some(join::join(app, args).await?)),
+        HostCommand::Restore(args) => Ok(args.start.then_some(Box::pin(restore::restore(app, args)).await?)),
         HostCommand::Pod(args) => pod::prepare(app, args).await,
         HostCommand::Recover(args) => recover::recover(app, args).await.map(|()| None),
     }

@@ -1,4 +1,4 @@
-//! The flags and files that `hanse server init` and `hanse server join` share.
+//! The flags and files that `hanse server init`, `join` and `restore` share.
 
 use crate::app::App;
 use crate::commands::fleet::install::{InstallArgs, SERVER_METRICS};
@@ -12,6 +12,7 @@ use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::files;
 use hanse_server::config::{BootstrapCluster, TlsConfig};
 use hanse_server::keys::public_certificate;
+use hanse_server::membership::founding::has_data;
 use hanse_server::membership::join::{ServerAssignment, ServerDescription, build_config};
 use hanse_server::{ServerConfig, ServerError};
 use hanse_telemetry::metrics_endpoint::MetricsConfig;
@@ -21,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The directory that the systemd unit uses.
-const DEFAULT_DIR: &str = "/var/lib/hanse";
+pub(super) const DEFAULT_DIR: &str = "/var/lib/hanse";
 /// Number of servers from which an installation tolerates the loss of one.
 pub(super) const MIN_SERVERS: usize = 3;
 /// Lifetime of the token of a server's own agent. It includes the time to set up load balancers and DNS.
@@ -211,6 +212,11 @@ impl ServerDir {
             return Err(Error::new(ErrorClass::Conflict, message).with_hint("check --name, or choose another --dir"));
         }
         Ok(Some(config))
+    }
+
+    /// Returns true if it has the configuration, the key or the data of a server.
+    pub(super) fn has_server_files(&self) -> bool {
+        self.config().exists() || self.key().exists() || self.0.join("seal.key").exists() || has_data(&self.data())
     }
 
     /// Returns the error for a directory with data or keys that a new setup would make useless.
