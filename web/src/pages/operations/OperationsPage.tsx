@@ -1,7 +1,6 @@
 import { Button, Stack, Text } from '@mantine/core';
-import { useQuery } from '@tanstack/react-query';
-import { CircleCheck, CircleX, RefreshCw, TriangleAlert } from 'lucide-react';
-import { ApiError, request } from '@/api/client';
+import { CircleCheck, CircleX, Info, RefreshCw, TriangleAlert } from 'lucide-react';
+import { ApiError } from '@/api/client';
 import { useSelf } from '@/api/session';
 import { Age } from '@/components/Age';
 import { Badge } from '@/components/Badge';
@@ -19,17 +18,16 @@ import {
   type Backup,
   type BackupStatus,
   type Certificate,
-  type Diagnostics,
   type Finding,
 } from './diagnostics';
 import { StorageCard } from './StorageCard';
+import { useDiagnostics } from './useDiagnostics';
 
-/** Interval between checks. Each one contacts every port of every server. */
-const REFRESH_MS = 60_000;
 const TITLE = { title: 'Operations', description: 'The checks of hanse doctor, backups, storage and certificates.' };
 const STYLES = {
   Failed: { tone: 'danger', icon: CircleX },
   Warning: { tone: 'warning', icon: TriangleAlert },
+  Advice: { tone: 'info', icon: Info },
   Passed: { tone: 'success', icon: CircleCheck },
 } as const;
 const ROLES: Record<string, string> = { ca: 'CA', server: 'Server', public: 'Public', agent: 'Agent' };
@@ -37,12 +35,7 @@ const SCHEDULE = 'hanse backup schedule @daily --retention-days 14';
 
 export default function OperationsPage() {
   const { unrestricted } = useSelf();
-  const { data, error, isFetching, dataUpdatedAt, refetch } = useQuery({
-    queryKey: ['diagnostics'],
-    queryFn: () => request<Diagnostics>('/diagnostics'),
-    refetchInterval: REFRESH_MS,
-    enabled: unrestricted,
-  });
+  const { data, error, isFetching, dataUpdatedAt, refetch } = useDiagnostics();
 
   if (!data) {
     const problem = unrestricted ? error : new ApiError(403, 'Only administrators can check the installation.');
@@ -94,10 +87,10 @@ export default function OperationsPage() {
 }
 
 function Checks({ findings }: { findings: Finding[] }) {
-  const [failed = [], warnings = [], passed = []] = SEVERITIES.map((severity) =>
+  const [failed = [], warnings = [], advice = [], passed = []] = SEVERITIES.map((severity) =>
     findings.filter(({ status }) => status === severity),
   );
-  const problems = [...failed, ...warnings];
+  const problems = [...failed, ...warnings, ...advice];
   return (
     <Card title="Checks" flush>
       {problems.length > 0 && <Findings findings={problems} />}

@@ -1,7 +1,7 @@
 /** The response of `GET /diagnostics`. The server evaluates the checks (`api/src/fleet/diagnostics`). */
 
 /** The outcomes of a check, most serious first. */
-export const SEVERITIES = ['Failed', 'Warning', 'Passed'] as const;
+export const SEVERITIES = ['Failed', 'Warning', 'Advice', 'Passed'] as const;
 
 export interface Finding {
   check: string;

@@ -10,6 +10,7 @@ import { RestoreNotice } from '@/components/RestoreNotice';
 import { paths } from '@/lib/paths';
 import { RecentActivity } from '../audit/RecentActivity';
 import { UsageCard } from '../cost/UsageCard';
+import { useDiagnostics } from '../operations/useDiagnostics';
 import { Invitations } from '../projects/Invitations';
 import { summarizeRegions } from '../regions/health';
 import { useOwnProblems } from '../workloads/useCensus';
@@ -29,6 +30,7 @@ export default function OverviewPage() {
   const clusters = useList(CLUSTERS, { enabled: seesClusters });
   const seesAudit = useCanList(AUDIT_EVENTS);
   const inside = useOwnProblems(tenants.items);
+  const diagnostics = useDiagnostics();
   const summary = useMemo(
     () => (servers.items.length > 0 ? summarizeRegions(servers.items, regions.items) : undefined),
     [servers.items, regions.items],
@@ -54,6 +56,7 @@ export default function OverviewPage() {
               tenants: tenants.items,
               clusters: clusters.items,
               regionProblems: summary?.problems ?? [],
+              findings: diagnostics.data?.findings ?? [],
               inside,
             }}
             loading={tenants.loading || clusters.loading || servers.loading}

@@ -47,3 +47,12 @@ test('failures come first, and a long list ends with a count', () => {
     '96 more tenant clusters need attention',
   ]);
 });
+
+test.each([
+  ['kit', 'Advice', ['Export a recovery kit']],
+  ['kit', 'Passed', []],
+  ['backups', 'Warning', ['Check the backups of the installation']],
+  ['production', 'Advice', []],
+] as const)('the finding %s with the status %s', (check, status, want) => {
+  expect(titles({ findings: [{ check, status, subject: 'installation', message: 'none' }] })).toEqual(want);
+});

@@ -11,6 +11,7 @@ import {
   tenantState,
   waitingFor,
 } from '@/lib/tenant';
+import type { Finding } from '../operations/diagnostics';
 import type { Problem as WorkloadProblem } from '../workloads/census';
 
 /** A tenant cluster that has been starting or terminating for this long is probably stuck. */
@@ -33,6 +34,8 @@ export interface Fleet {
   clusters: readonly Cluster[];
   /** Problems of the servers, as sentences. */
   regionProblems: readonly string[];
+  /** The findings of `hanse doctor`. Only administrators have them. */
+  findings?: readonly Finding[];
   /** Problems of the workloads in some of the tenant clusters, most serious first. */
   inside?: readonly { tenant: Tenant; problems: WorkloadProblem[] }[];
 }
@@ -97,6 +100,18 @@ function clusterProblem({ metadata, status }: Cluster): Problem | undefined {
   };
 }
 
+/** Returns the problem if a finding says that the installation could not be restored. */
+function recoveryProblem({ check, subject, status, message }: Finding): Problem | undefined {
+  if (status === 'Passed' || (check !== 'backups' && check !== 'kit')) return undefined;
+  const series = subject === 'installation' ? 'the installation' : subject;
+  return {
+    tone: status === 'Failed' ? 'danger' : 'warning',
+    title: check === 'kit' ? 'Export a recovery kit' : `Check the backups of ${series}`,
+    detail: sentence(message),
+    to: '/operations',
+  };
+}
+
 /** Keeps the most serious problems, and replaces the others with one link to their list. */
 function capped(candidates: (Problem | undefined)[], noun: string, to: string): Problem[] {
   const problems = bySeverity(candidates.filter((problem) => problem !== undefined));
@@ -111,10 +126,12 @@ function bySeverity(problems: Problem[]): Problem[] {
 }
 
 /** Returns what needs attention, most serious first. `now` is in milliseconds since the epoch. */
-export function findProblems({ tenants, clusters, regionProblems, inside = [] }: Fleet, now: number): Problem[] {
+export function findProblems(fleet: Fleet, now: number): Problem[] {
+  const { tenants, clusters, regionProblems, findings = [], inside = [] } = fleet;
   const unhealthy = withSearch('/tenants', { status: 'Failed,Pending,Terminating' });
   const problems: Problem[] = [
     ...regionProblems.map((text): Problem => ({ tone: 'danger', title: text.replace(/\.$/, ''), to: '/regions' })),
+    ...capped(findings.map(recoveryProblem), 'more backup schedule', '/operations'),
     ...capped(clusters.map(clusterProblem), 'more connected cluster', '/clusters'),
     ...capped(
       tenants.map((tenant) => tenantProblem(tenant, now)),

@@ -56,7 +56,7 @@ export function Attention({ fleet, loading, error }: { fleet: Fleet; loading: bo
     <Feed>
       {problems.map(({ tone, title, detail, to, since }) => (
         <FeedItem
-          key={to + title}
+          key={`${to}/${title}/${detail ?? ''}`}
           icon={PROBLEM_ICONS[tone]}
           tone={tone}
           time={since}
