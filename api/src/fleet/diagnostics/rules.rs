@@ -261,19 +261,22 @@ fn regional_quorum(name: &str, voters: &[String], facts: &InstallationFacts) -> 
     };
 
     let mut message = format!("{up} of {total} voters are up{state}");
-    let replace = format!(
+    let mut remedy = format!(
         "Start its voters. If they or their data are lost for good, run {}.",
         replace_commands([region_of(&facts.group_regions, name)])
     );
-    let mut remedy = replace.as_str();
     if running == total && up < total {
         message = format!("its voters run, but only {up} of {total} have a copy of it{state}");
-        remedy = "Wait until its leader has sent them a copy.";
+        remedy = if is_stopped {
+            format!("If this lasts, run `{}`.", repair_command(name))
+        } else {
+            "Wait until its leader has sent them a copy.".to_owned()
+        };
     }
 
     Finding::new(Check::Quorum, &format!("store group {name}"), message)
-        .fail_if(is_stopped, &replace)
-        .warn_if(up < total, remedy)
+        .fail_if(is_stopped, &remedy)
+        .warn_if(up < total, &remedy)
         .warn_if(total < 3, "Give it three voters with `hanse store-group update`.")
 }
 

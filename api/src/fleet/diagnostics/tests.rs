@@ -171,7 +171,7 @@ fn each_loss_names_the_first_command_of_its_remedy() {
     let replace = "`hanse region replace us`";
     for (path, value, expected) in [
         ("/servers/1", down.clone(), replace),
-        ("/regionalGroups", json!({"lost": ["b"]}), replace),
+        ("/regionalGroups", json!({"lost": ["gone"]}), replace),
         ("/cutOffGroups", json!({"lost": "1970-01-01T00:00:00Z"}), replace),
         (
             "/agents/0",
@@ -199,7 +199,10 @@ fn voter_that_runs_without_a_copy_need_not_be_started() {
 
     let findings = evaluate(&serde_json::from_value(facts).unwrap(), Timestamp::from_millis(1));
     let found = findings.iter().find(|finding| finding.subject == "store group local");
-    assert!(found.unwrap().remedy.starts_with("Wait until its leader"), "{found:?}");
+    assert_eq!(
+        found.unwrap().remedy,
+        "If this lasts, run `hanse store-group repair local`."
+    );
 }
 
 #[test]
