@@ -6531,6 +6531,11 @@ export interface components {
             };
             /** @description Observed state of a store group. Its readiness, leader, size and members are computed on each read. */
             status?: {
+                /**
+                 * @description True from the restore of the installation until the repair of this group begins. The servers request that
+                 *     repair once a server of its region can read a scheduled backup of it.
+                 */
+                awaitsRepair?: boolean;
                 /** @description Size of their data. */
                 bytes?: number;
                 /**
@@ -6599,6 +6604,8 @@ export interface components {
                         backup?: string;
                         /** @description Identifies the source and the servers. A request must repeat it. */
                         code?: string;
+                        /** @description Its region before, if it leaves that. */
+                        formerRegion?: string;
                         /** @description True if the group continues from the replica of that server. Otherwise it starts without data. */
                         fromReplica?: boolean;
                         /** @description The generation that it begins. */
