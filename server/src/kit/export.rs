@@ -16,7 +16,6 @@ use hanse_api::fleet::storage::StorageSettings;
 use hanse_base::BoxError;
 use hanse_base::clock::{SharedClock, timeout};
 use hanse_base::format;
-use hanse_consensus::probe::Prober;
 use hanse_consensus::{Member, NodeId};
 use http_body_util::Full;
 use std::collections::BTreeMap;
@@ -32,8 +31,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A kit that is being exported, and the way to its running server.
 pub struct Exporter {
     kit: Kit,
-    prober: Prober,
-    members: BTreeMap<NodeId, Member>,
     clock: SharedClock,
 }
 
@@ -46,7 +43,7 @@ impl Exporter {
     pub async fn open(path: &Path, clock: &SharedClock) -> Result<Self, ServerError> {
         let config: ServerConfig = hanse_base::config::load(path)?;
         let keyring = Keyring::load(&config.tls, clock).await?;
-        let (prober, members) = peer_access(&config, &keyring, clock)?;
+        let (_, members) = peer_access(&config, &keyring, clock)?;
 
         let describe = |(id, member): (&NodeId, &Member)| KitServer {
             id: *id,
@@ -69,8 +66,6 @@ impl Exporter {
 
         Ok(Self {
             kit,
-            prober,
-            members,
             clock: Arc::clone(clock),
         })
     }
@@ -125,12 +120,15 @@ impl Exporter {
     }
 
     async fn exchange(&self, request: &Request) -> Result<Bytes, BoxError> {
-        let mut members = self.members.iter();
+        // A connection would not outlast the prompt for the passphrase, during which nothing answers its pings.
+        let (prober, members) = peer_access(&self.kit.config, &self.kit.keyring, &self.clock)?;
+
+        let mut members = members.iter();
         let own = members.find(|(_, member)| member.name == self.kit.config.name);
         let (id, member) = own.ok_or("it is not a member of the installation")?;
 
         let body = Body::new(Full::new(Bytes::from(serde_json::to_vec(request)?)));
-        let response = self.prober.call(*id, member, SERVICE, body).await?;
+        let response = prober.call(*id, member, SERVICE, body).await?;
         if let Some(rejection) = Status::from_header_map(response.headers()) {
             return Err(rejection.message().into());
         }
