@@ -41,21 +41,40 @@ fn one_seed_gives_one_trace() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn histories_of_fixed_defects_pass() -> Result<()> {
+/// Replays every third saved history, from the one at position `first`. All together are too slow for one test.
+fn replay_histories(first: usize) -> Result<()> {
+    let mut paths = Vec::new();
     for entry in std::fs::read_dir(repo_path(HISTORIES))? {
-        let path = entry?.path();
-        if path.is_file() && !path.ends_with("tour.txt") {
-            let history = format!("--history={}", path.display());
-            let output = simulate(&[&history], None).with_context(|| history.clone())?;
+        paths.push(entry?.path());
+    }
+    paths.retain(|path| path.is_file() && !path.ends_with("tour.txt"));
+    paths.sort();
 
-            let text = std::fs::read_to_string(&path)?;
-            for expected in text.lines().filter_map(|line| line.strip_prefix("# expect: ")) {
-                ensure!(output.contains(expected), "{history} lacks {expected:?}:\n{output}");
-            }
+    for path in paths.iter().skip(first).step_by(3) {
+        let history = format!("--history={}", path.display());
+        let output = simulate(&[&history], None).with_context(|| history.clone())?;
+
+        let text = std::fs::read_to_string(path)?;
+        for expected in text.lines().filter_map(|line| line.strip_prefix("# expect: ")) {
+            ensure!(output.contains(expected), "{history} lacks {expected:?}:\n{output}");
         }
     }
     Ok(())
+}
+
+#[test]
+fn first_third_of_the_histories_of_fixed_defects_passes() -> Result<()> {
+    replay_histories(0)
+}
+
+#[test]
+fn second_third_of_the_histories_of_fixed_defects_passes() -> Result<()> {
+    replay_histories(1)
+}
+
+#[test]
+fn last_third_of_the_histories_of_fixed_defects_passes() -> Result<()> {
+    replay_histories(2)
 }
 
 #[test]
