@@ -6,12 +6,13 @@ use super::state::{REGIONS, fleet};
 use crate::world::HOSTS;
 use anyhow::{Context as _, Result, ensure};
 use data_encoding::{BASE64, BASE64URL_NOPAD};
+use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::keyring::{KEYRING_PATH, KeyRole, KeyringStatus, KeyringStep, ServerKeyState};
-use hanse_api::kinds::AUDIT_EVENTS;
+use hanse_api::kinds::{AUDIT_EVENTS, RETAINED_STORES, TENANT_STORES};
 use hanse_base::rng::SystemRng;
 use hanse_crypto::seal::{Sealer, sealed_with};
 use hanse_server::simulated::Endpoints;
-use hanse_state::keys::kind_prefix;
+use hanse_state::keys::{kind_prefix, prefix_end};
 use hanse_state::pb::{KeyValue, RangeRequest};
 use hanse_state::sealed::MAGIC;
 use hanse_state::{Access, GroupId, Store as _};
@@ -97,7 +98,7 @@ pub(super) async fn finish_rotations() -> Result<()> {
 async fn find_unreadable_row(server: Endpoints) -> Result<Option<String>> {
     let sealer = server.keyring.current().sealer()?;
     let mut spaces = vec![Access::registry()];
-    fleet(|fleet| spaces.extend(fleet.tenants.keys().map(Access::tenant)));
+    spaces.extend(placed_tenants(&server).await?.iter().map(Access::tenant));
 
     let mut replicas = server.node.stores().borrow().clone();
     if fleet(|fleet| fleet.has_lost_region) {
@@ -126,6 +127,31 @@ async fn find_unreadable_row(server: Endpoints) -> Result<Option<String>> {
         }
     }
     Ok(None)
+}
+
+/// Returns the tenants that have a record of their key space, live or deleted.
+///
+/// A placement writes a copy of the first key before it commits that record. If the tenant cluster is deleted in
+/// between, the copy stays, and nothing ever opens it.
+async fn placed_tenants(server: &Endpoints) -> Result<Vec<String>> {
+    let management = server.node.stores().borrow().get(&GroupId::MANAGEMENT).cloned();
+    let management = management.context("the server has no replica of the management group")?;
+    management.linearize().await?;
+
+    let mut tenants = Vec::new();
+    for kind in [TENANT_STORES, RETAINED_STORES] {
+        let prefix = kind_prefix(&kind).into_bytes();
+        let request = RangeRequest {
+            range_end: prefix_end(&prefix).into(),
+            key: prefix.into(),
+            ..RangeRequest::default()
+        };
+        for row in management.machine().range(&Access::registry(), request).await?.kvs {
+            let store: TenantStore = serde_json::from_slice(&row.value)?;
+            tenants.push(store.spec.tenant);
+        }
+    }
+    Ok(tenants)
 }
 
 /// Returns true if `sealer` opens every sealed value in `row`. Unlike the resealing, it has no list of fields.
