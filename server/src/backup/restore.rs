@@ -32,8 +32,8 @@ use hanse_base::clock::SharedClock;
 use hanse_base::format::MARKER_FILE;
 use hanse_base::rng::SharedRng;
 use hanse_base::supervisor::Supervisor;
-use hanse_consensus::GroupId;
 use hanse_consensus::recovery::restore::initial_records;
+use hanse_consensus::{GroupId, Member, NodeId};
 use hanse_os::fs::sync_parent_dir;
 use hanse_state::backup::restore_full::RestoredEngine;
 use hanse_state::backup::{self, BackupError, Header, Passphrase, Summary};
@@ -41,7 +41,7 @@ use hanse_state::engine::{LogWriter, SharedEngine, WriterOptions};
 use hanse_state::objects::Objects;
 use hanse_state::{LocalStore, LocalStoreDeps};
 use identity::FormerServers;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -72,13 +72,17 @@ pub fn verify(path: &Path, passphrase: Option<&Passphrase>) -> Result<Summary, S
     backup::verify(open(path, passphrase)?).map_err(|error| backup_error(path, error))
 }
 
-/// Checks that none of the servers in `kit` responds.
+/// Checks that none of the servers in `kit` responds. [`LoadedBackup::plan`] checks those that only the backup names.
 ///
 /// # Errors
 ///
 /// Returns an error if one does, or if the keys in the kit are invalid.
 pub async fn check_installation_is_down(kit: &Kit, clock: &SharedClock) -> Result<(), ServerError> {
-    let running = kit.running_servers(clock).await?;
+    check_are_down(kit, kit.addresses(), clock).await
+}
+
+async fn check_are_down(kit: &Kit, members: BTreeMap<NodeId, Member>, clock: &SharedClock) -> Result<(), ServerError> {
+    let running = kit.running_servers(members, clock).await?;
     if running.is_empty() {
         return Ok(());
     }
@@ -260,6 +264,8 @@ pub struct RestorePlan {
     pub groups: Vec<RegionalGroup>,
     /// Regions whose files stay in the directories that were named, because they must not come to this machine.
     pub excluded_regions: BTreeSet<String>,
+    /// The servers that the backup has, and the kit lacks.
+    unlisted: BTreeMap<NodeId, Member>,
     import: Import,
 }
 
@@ -287,7 +293,8 @@ impl LoadedBackup {
     ///
     /// # Errors
     ///
-    /// Returns an error if the store or a directory in `sources` cannot be read.
+    /// Returns an error if the store or a directory in `sources` cannot be read, or if a server of the backup
+    /// still responds.
     pub async fn plan(
         &self,
         kit: &Kit,
@@ -310,7 +317,10 @@ impl LoadedBackup {
         let plan = Box::pin(self.read_plan(&objects, kit, sources, region, clock.wall())).await;
 
         deps.supervisor.shut_down(SHUTDOWN_TIMEOUT).await;
-        plan.map_err(failed)
+        let plan = plan.map_err(failed)?;
+
+        Box::pin(check_are_down(kit, plan.unlisted.clone(), clock)).await?;
+        Ok(plan)
     }
 
     async fn read_plan(
@@ -337,14 +347,16 @@ impl LoadedBackup {
             });
         }
 
-        let others = former.members.into_iter().filter(|name| *name != identity.name);
-        let removed_servers = others.collect();
+        let unlisted = former.unlisted(&kit.addresses());
+        let names = BTreeSet::from_iter(former.members.into_values().map(|member| member.name));
+        let removed_servers = names.into_iter().filter(|name| *name != identity.name).collect();
         Ok(RestorePlan {
             time: Timestamp::from_millis(self.restored.summary.header.taken_at_millis),
             identity,
             removed_servers,
             groups,
             excluded_regions,
+            unlisted,
             import,
         })
     }

@@ -18,7 +18,7 @@ use hanse_consensus::{Member, NodeId, Settings, TlsPem};
 use hanse_crypto::pki::{cert_key_sha256, load_certs, sha256_hex};
 use hanse_state::backup::{self, BackupError, Passphrase};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -127,8 +127,30 @@ impl Kit {
         listed.chain([(self.config.id, self.config.name.as_str())])
     }
 
-    /// Returns the names of its servers that still respond.
-    pub(crate) async fn running_servers(&self, clock: &SharedClock) -> Result<Vec<String>, ServerError> {
+    /// Returns the names of the servers that it lists.
+    pub(super) fn server_names(&self) -> BTreeSet<&str> {
+        self.servers.iter().map(|server| server.name.as_str()).collect()
+    }
+
+    /// Returns the servers that it lists, with their addresses.
+    pub(crate) fn addresses(&self) -> BTreeMap<NodeId, Member> {
+        let mut members = BTreeMap::new();
+        for server in &self.servers {
+            let member = Member {
+                name: server.name.clone(),
+                address: server.raft.clone(),
+            };
+            members.insert(server.id, member);
+        }
+        members
+    }
+
+    /// Returns the names of those `members` that still respond.
+    pub(crate) async fn running_servers(
+        &self,
+        mut members: BTreeMap<NodeId, Member>,
+        clock: &SharedClock,
+    ) -> Result<Vec<String>, ServerError> {
         // Its own certificate may have expired, or be from before a rotation of the CA.
         let chain = load_certs(&self.identity.cert).map_err(kit_error)?;
         let cert = self.keyring.ca()?.renew(&chain[0], PROBE_LIFETIME, clock.wall());
@@ -138,15 +160,6 @@ impl Kit {
             key: self.identity.key.clone(),
         };
         let prober = Prober::new(&self.config.name, &pem, &Settings::default(), clock).map_err(kit_error)?;
-
-        let mut members = BTreeMap::new();
-        for server in &self.servers {
-            let member = Member {
-                name: server.name.clone(),
-                address: server.raft.clone(),
-            };
-            members.insert(server.id, member);
-        }
 
         let probes = prober.probe(&members).await;
         members.retain(|id, _| probes.get(id).is_some_and(Result::is_ok));
@@ -184,11 +197,13 @@ impl Kit {
 }
 
 /// Returns the digests of what a kit has, or would have now. `server` is absent if it has been removed.
+/// `members` has the names of all servers.
 pub(super) fn digests(
     keyring: &Keyring,
     storage: &StorageSettings,
     config: &ServerConfig,
     server: Option<&ServerSpec>,
+    members: &BTreeSet<&str>,
 ) -> Result<KitDigests, ServerError> {
     let settings = shared_settings::digests(&shared_settings::extract(config)?);
     let identity = server.map(|server| [&server.key_sha256, &server.gateway, &server.tunnel]);
@@ -196,7 +211,7 @@ pub(super) fn digests(
     Ok(KitDigests {
         keys: keyring.digest(),
         storage: digest(&storage.external)?,
-        settings: digest(&settings)?,
+        settings: digest(&(settings, members))?,
         server: digest(&identity)?,
     })
 }
@@ -252,7 +267,17 @@ mod tests {
     #[test]
     fn kit_is_stale_after_exactly_the_changes_that_a_restore_depends_on() {
         type Change = fn(&mut Kit, &mut ServerSpec);
-        let cases: [(Change, Option<&str>); 7] = [
+        let cases: [(Change, Option<&str>); 8] = [
+            (
+                |kit, _| {
+                    kit.servers.push(KitServer {
+                        id: 2,
+                        name: "us-1".to_owned(),
+                        raft: "us:8444".to_owned(),
+                    });
+                },
+                Some("servers"),
+            ),
             (
                 |kit, _| {
                     let step = KeyringStep::RotateEncryptionKey;
@@ -272,7 +297,15 @@ mod tests {
         ];
 
         for (change, expected) in cases {
-            let of = |kit: &Kit, server: &ServerSpec| digests(&kit.keyring, &kit.storage, &kit.config, Some(server));
+            let of = |kit: &Kit, server: &ServerSpec| {
+                digests(
+                    &kit.keyring,
+                    &kit.storage,
+                    &kit.config,
+                    Some(server),
+                    &kit.server_names(),
+                )
+            };
             let mut kit = kit();
             let mut server = ServerSpec::default();
             let export = KitExport {

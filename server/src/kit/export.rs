@@ -103,10 +103,11 @@ impl Exporter {
             ..ServerSpec::default()
         };
 
+        let members = kit.server_names();
         let export = KitExport {
             server: kit.config.name.clone(),
             time: kit.time,
-            digests: digests(&kit.keyring, &kit.storage, &kit.config, Some(&server))?,
+            digests: digests(&kit.keyring, &kit.storage, &kit.config, Some(&server), &members)?,
         };
         self.call(&Request::Record(export)).await.map(drop)
     }

@@ -20,6 +20,7 @@ use hanse_state::objects::{ObjectError, Objects, Op, retry_on_conflict};
 use http::Response;
 use http_body_util::{BodyExt as _, Collected, Full, Limited};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::Status;
 use tonic::body::Body;
@@ -99,11 +100,12 @@ impl KitService {
         };
 
         let storage = read_settings(&self.objects).await?;
-        let servers = self.objects.api::<Server>().local();
-        let server = servers.get_opt(&latest.spec.server).await?;
-        let spec = server.as_ref().map(|server| &server.spec);
+        let servers = self.objects.api::<Server>().local().select(|_| true).await?;
+        let members = BTreeSet::from_iter(servers.iter().map(|server| server.key.name.as_str()));
+        let server = servers.iter().find(|server| server.key.name == latest.spec.server);
+        let spec = server.map(|server| &server.spec);
 
-        let current = digests(&self.keyring.current(), &storage, &self.config, spec)?;
+        let current = digests(&self.keyring.current(), &storage, &self.config, spec, &members)?;
         Ok(KitFacts {
             exported_at: Some(latest.spec.time),
             changes: latest.spec.changes(&current),

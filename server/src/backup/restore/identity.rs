@@ -2,6 +2,7 @@
 
 use crate::kit::Kit;
 use hanse_api::fleet::{Cluster, RevokedKey, Server};
+use hanse_consensus::{Member, NodeId};
 use hanse_state::objects::{ObjectError, Objects};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +21,8 @@ pub struct Identity {
 /// What a backup and a kit say about the servers of the lost installation.
 #[derive(Debug, Default)]
 pub(super) struct FormerServers {
-    /// Names of the servers in the backup.
-    pub(super) members: BTreeSet<String>,
+    /// The servers in the backup.
+    pub(super) members: BTreeMap<NodeId, Member>,
     /// The latest ID of each name that a server has ever had. A server gets a higher one when it rejoins.
     ids: BTreeMap<String, u64>,
     /// Names of the connected clusters. A server's host gets its name, so a new server must not have one of them.
@@ -39,7 +40,11 @@ impl FormerServers {
 
         for server in objects.api::<Server>().local().select(|_| true).await? {
             former.add(server.spec.id, &server.key.name);
-            former.members.insert(server.key.name);
+            let member = Member {
+                name: server.key.name.clone(),
+                address: server.spec.raft.clone(),
+            };
+            former.members.insert(server.spec.id, member);
         }
         for key in objects.api::<RevokedKey>().local().select(|_| true).await? {
             former.add(key.spec.id, &key.spec.server);
@@ -49,6 +54,13 @@ impl FormerServers {
             former.clusters.insert(cluster.key.name);
         }
         Ok(former)
+    }
+
+    /// Returns the servers in the backup that have joined or moved since a kit `listed` its servers.
+    pub(super) fn unlisted(&self, listed: &BTreeMap<NodeId, Member>) -> BTreeMap<NodeId, Member> {
+        let mut members = self.members.clone();
+        members.retain(|id, member| listed.get(id) != Some(&*member));
+        members
     }
 
     fn add(&mut self, id: u64, name: &str) {
@@ -86,6 +98,21 @@ impl FormerServers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn servers_that_joined_or_moved_after_the_export_are_looked_for() {
+        let at = |address: &str| Member {
+            name: String::new(),
+            address: address.to_owned(),
+        };
+        let former = FormerServers {
+            members: BTreeMap::from([(1, at("eu")), (2, at("moved")), (3, at("joined"))]),
+            ..FormerServers::default()
+        };
+
+        let unlisted = former.unlisted(&BTreeMap::from([(1, at("eu")), (2, at("us"))]));
+        assert_eq!(unlisted, BTreeMap::from([(2, at("moved")), (3, at("joined"))]));
+    }
 
     #[test]
     fn server_keeps_its_identity_unless_it_was_removed_or_changes_its_region() {

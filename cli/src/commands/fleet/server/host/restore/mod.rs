@@ -198,7 +198,7 @@ async fn create_server(app: &App, args: &RestoreArgs, dir: &ServerDir, kit_file:
     let step = Step::start(app.output, &app.clock, "look for the lost servers");
     let checked = offline::check_installation_is_down(&kit, &app.clock).await;
     checked.map_err(server_error)?;
-    step.done("none responds");
+    step.done("none in the kit responds");
 
     let sources = Sources::open(&kit, &storages, &dir.data(), &app.clock).map_err(server_error)?;
     let _lock = files::lock_dir(dir.path())?;
