@@ -11,7 +11,7 @@ use hanse_base::BoxError;
 use hanse_consensus::{GroupId, Node};
 use hanse_snapshots::Importer;
 use hanse_state::objects::{ObjectError, Stored};
-use hanse_storage::backups::{self, Catalog};
+use hanse_storage::backups::{self, Backup, Catalog};
 use hanse_storage::{Storage, StorageError, Storages};
 use std::collections::BTreeMap;
 
@@ -37,11 +37,11 @@ impl GroupBackups {
         Box::pin(Catalog::read(&storage)).await
     }
 
-    /// Returns the newest complete backups of the group `name`, which is in `region`.
+    /// Returns the newest readable backups of the group `name`, which is in `region`.
     pub(crate) async fn newest(&self, name: &str, region: &str) -> Result<Vec<OfferedBackup>, StorageError> {
         let catalog = self.catalog(name, region).await?;
-        let complete = catalog.backups().into_iter().rev().filter(backups::Backup::is_complete);
-        let offered = complete.map(|backup| OfferedBackup {
+        let readable = catalog.backups().into_iter().rev().filter(is_readable);
+        let offered = readable.map(|backup| OfferedBackup {
             revision: catalog.revision_of(&backup.name),
             name: backup.name,
             time: backup.time,
@@ -55,7 +55,7 @@ impl GroupBackups {
         Box::pin(catalog.verify(backup)).await?;
 
         let found = catalog.backups().into_iter().find(|found| found.name == backup);
-        Ok(found.map_or(Some("it no longer exists".to_owned()), |found| found.defect()))
+        Ok(found.map_or(Some("it no longer exists".to_owned()), |found| found.problem))
     }
 
     /// Starts the restore of `tenant` from `backup`. A rejection is not an error, because it is left to the attempts.
@@ -88,19 +88,56 @@ impl GroupBackups {
 /// The numbers of tenant clusters whose key spaces are closed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Remaining {
-    /// Those that may still be restored from the backup.
+    /// Those that may still be restored from a backup.
     pub(crate) pending: usize,
-    /// Those that it lacks, or that cannot be restored from it.
+    /// Those that the backups lack, or that cannot be restored from them.
     pub(crate) missing: usize,
+}
+
+/// The backup from which a tenant is restored.
+#[derive(Debug)]
+struct Source {
+    backup: String,
+    /// The number of imports so far.
+    attempts: u32,
+}
+
+/// Returns true if `backup` can restore the tenants that it has, even if it lacks others.
+fn is_readable(backup: &Backup) -> bool {
+    backup.problem.is_none()
+}
+
+/// Returns the source of each tenant by its ID: the newest of `all` backups up to the `chosen` one that has it.
+///
+/// The search ends at a complete backup. A tenant that this lacks was in another group, so earlier copies are outdated.
+fn find_sources<'a>(
+    all: &[Backup],
+    chosen: &str,
+    tenants_of: impl Fn(&str) -> &'a [String],
+) -> BTreeMap<String, Source> {
+    let mut sources = BTreeMap::new();
+    let candidates = all.iter().rev().skip_while(|backup| backup.name != chosen);
+    for backup in candidates.filter(|backup| is_readable(backup)) {
+        for id in tenants_of(&backup.name) {
+            sources.entry(id.clone()).or_insert_with(|| Source {
+                backup: backup.name.clone(),
+                attempts: 0,
+            });
+        }
+        if backup.is_complete() {
+            break;
+        }
+    }
+    sources
 }
 
 /// One leader's attempts to restore a group.
 #[derive(Debug, Default)]
 pub(crate) struct Refill {
-    /// The generation of the group to which `attempts` belong.
+    /// The generation of the group to which `sources` belong.
     generation: u32,
-    /// The number of imports of each tenant in the backup, by its ID.
-    attempts: BTreeMap<String, u32>,
+    /// By the ID of the tenant.
+    sources: BTreeMap<String, Source>,
 }
 
 impl Refill {
@@ -122,37 +159,41 @@ impl Refill {
 
         if self.generation != group.status.generation {
             let catalog = backups.catalog(group.name(), &group.spec.region).await?;
-            self.attempts = catalog.tenants_of(backup).iter().map(|id| (id.clone(), 0)).collect();
+            let damaged = group.status.repair.as_ref().map(|repair| &repair.damaged_backups);
+            let mut all = catalog.backups();
+            all.retain(|found| !damaged.is_some_and(|names| names.contains(&found.name)));
+
+            self.sources = find_sources(&all, backup, |name| catalog.tenants_of(name));
             self.generation = group.status.generation;
         }
 
         let mut remaining = Remaining::default();
         let mut batch = Vec::new();
         for tenant in &waiting {
-            let attempts = self.attempts.get(&tenant.metadata.uid);
-            match attempts.map(|attempts| *attempts < MAX_ATTEMPTS) {
+            match self.sources.get(&tenant.metadata.uid) {
                 Some(_) if is_busy(tenant) => remaining.pending += 1,
-                Some(true) => {
+                Some(source) if source.attempts < MAX_ATTEMPTS => {
                     remaining.pending += 1;
-                    batch.push(tenant);
+                    batch.push((tenant, source.backup.clone()));
                 }
-                Some(false) | None => remaining.missing += 1,
+                Some(_) | None => remaining.missing += 1,
             }
         }
         batch.truncate(CONCURRENT_IMPORTS);
 
         let mut imports = Vec::new();
-        for tenant in &batch {
-            imports.push(backups.import(group, backup, tenant));
+        for (tenant, source) in &batch {
+            imports.push(backups.import(group, source, tenant));
         }
         let outcomes = futures::future::join_all(imports).await;
 
         // An outage of the storage or the store uses up no attempt.
         let mut failure = None;
-        for (tenant, outcome) in batch.iter().zip(outcomes) {
-            match outcome {
-                Ok(()) => *self.attempts.entry(tenant.metadata.uid.clone()).or_default() += 1,
-                Err(error) => failure = Some(error),
+        for ((tenant, _), outcome) in batch.iter().zip(outcomes) {
+            if let Err(error) = outcome {
+                failure = Some(error);
+            } else if let Some(source) = self.sources.get_mut(&tenant.metadata.uid) {
+                source.attempts += 1;
             }
         }
         failure.map_or(Ok(remaining), Err)
@@ -163,4 +204,36 @@ impl Refill {
 fn is_busy(tenant: &VirtualClusterInstance) -> bool {
     let status = &tenant.status;
     status.store.migration.is_some() || status.restore.as_ref().is_some_and(|restore| restore.is_active())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::Timestamp;
+
+    #[test]
+    fn each_tenant_comes_from_the_newest_backup_that_has_it() {
+        let mut all = Vec::new();
+        let mut tenants = BTreeMap::new();
+        for (name, ids, missing, problem) in [
+            ("oldest", "bank moved shop", None, None),
+            ("complete", "bank shop", None, None),
+            ("unreadable", "bank shop", None, Some("damaged")),
+            ("chosen", "shop", Some("bank"), None),
+            ("later", "shop", Some("bank"), None),
+        ] {
+            all.push(Backup {
+                name: name.to_owned(),
+                time: Timestamp::default(),
+                size_bytes: 1,
+                problem: problem.map(str::to_owned),
+                missing: Vec::from_iter(missing.map(str::to_owned)),
+            });
+            tenants.insert(name.to_owned(), Vec::from_iter(ids.split(' ').map(str::to_owned)));
+        }
+
+        let sources = find_sources(&all, "chosen", |name| tenants[name].as_slice());
+        let found = Vec::from_iter(sources.iter().map(|(id, source)| (id.as_str(), source.backup.as_str())));
+        assert_eq!(found, [("bank", "complete"), ("shop", "chosen")]);
+    }
 }
