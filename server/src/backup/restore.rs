@@ -17,6 +17,7 @@ pub use identity::Identity;
 pub use source::{ScheduledBackup, Sources};
 
 use super::ownership::{self, RegionalData};
+use super::storage::{read_settings, replace_settings};
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::files::{self, DataDirLock, RESTORE_MARKER};
@@ -27,6 +28,7 @@ use crate::membership::{founding, majority_loss};
 use built_in::Import;
 use hanse_api::Timestamp;
 use hanse_api::fleet::StoreGroup;
+use hanse_api::fleet::storage::StorageSettings;
 use hanse_base::BoxError;
 use hanse_base::clock::SharedClock;
 use hanse_base::format::MARKER_FILE;
@@ -38,7 +40,7 @@ use hanse_os::fs::sync_parent_dir;
 use hanse_state::backup::restore_full::RestoredEngine;
 use hanse_state::backup::{self, BackupError, Header, Passphrase, Summary};
 use hanse_state::engine::{LogWriter, SharedEngine, WriterOptions};
-use hanse_state::objects::Objects;
+use hanse_state::objects::{ObjectError, Objects};
 use hanse_state::{LocalStore, LocalStoreDeps};
 use identity::FormerServers;
 use std::collections::{BTreeMap, BTreeSet};
@@ -193,6 +195,7 @@ impl Workspace {
     /// Returns an error if a file cannot be copied, or the store cannot be changed.
     pub async fn apply(
         &mut self,
+        kit: &Kit,
         loaded: LoadedBackup,
         plan: &RestorePlan,
         config: &ServerConfig,
@@ -202,7 +205,7 @@ impl Workspace {
         self.keeps_marker = true;
         plan.import.copy_into(&self.data_dir)?;
 
-        let outcome = Box::pin(loaded.recover(config, clock, rng)).await;
+        let outcome = Box::pin(loaded.recover(&kit.keyring, &plan.storage, config, clock, rng)).await;
         outcome.map_err(|error| ServerError::component("the restore", error))
     }
 
@@ -264,6 +267,8 @@ pub struct RestorePlan {
     pub groups: Vec<RegionalGroup>,
     /// Regions whose files stay in the directories that were named, because they must not come to this machine.
     pub excluded_regions: BTreeSet<String>,
+    /// The storages with which the server runs.
+    storage: StorageSettings,
     /// The servers that the backup has, and the kit lacks.
     unlisted: BTreeMap<NodeId, Member>,
     import: Import,
@@ -304,19 +309,10 @@ impl LoadedBackup {
         rng: &SharedRng,
     ) -> Result<RestorePlan, ServerError> {
         let failed = |error: BoxError| ServerError::component("reading the backup", error);
-        let writer = LogWriter::start(Arc::clone(&self.engine), WriterOptions::default());
-        let deps = LocalStoreDeps {
-            writer: writer.map_err(|error| failed(error.into()))?,
-            clock: Arc::clone(clock),
-            rng: Arc::clone(rng),
-            supervisor: Supervisor::default(),
-        };
-
-        let store = LocalStore::open(GroupId::MANAGEMENT, deps.clone()).map_err(|error| failed(error.into()))?;
-        let objects = sealed_objects(store, &kit.keyring.sealer()?, rng);
+        let (objects, supervisor) = open_registry(&self.engine, &kit.keyring, clock, rng).map_err(failed)?;
         let plan = Box::pin(self.read_plan(&objects, kit, sources, region, clock.wall())).await;
 
-        deps.supervisor.shut_down(SHUTDOWN_TIMEOUT).await;
+        supervisor.shut_down(SHUTDOWN_TIMEOUT).await;
         let plan = plan.map_err(failed)?;
 
         Box::pin(check_are_down(kit, plan.unlisted.clone(), clock)).await?;
@@ -335,10 +331,13 @@ impl LoadedBackup {
         let identity = former.successor(&kit.config.name, &kit.config.region, &kit.key_sha256()?, region);
         let (import, excluded_regions) = Import::plan(objects, sources.built_in_files().await?, region, now).await?;
 
+        let time = Timestamp::from_millis(self.restored.summary.header.taken_at_millis);
+        let settings = newer_settings(objects, time, &kit.storage, kit.time).await?;
+
         let mut groups = Vec::new();
         let is_regional = |group: &StoreGroup| group.spec.is_regional() && group.status.established;
         for group in objects.api().local().select(is_regional).await? {
-            let storage = kit.storage.external.get(&group.spec.region);
+            let storage = settings.external.get(&group.spec.region);
             groups.push(RegionalGroup {
                 name: group.name().to_owned(),
                 region: group.spec.region.clone(),
@@ -351,11 +350,12 @@ impl LoadedBackup {
         let names = BTreeSet::from_iter(former.members.into_values().map(|member| member.name));
         let removed_servers = names.into_iter().filter(|name| *name != identity.name).collect();
         Ok(RestorePlan {
-            time: Timestamp::from_millis(self.restored.summary.header.taken_at_millis),
+            time,
             identity,
             removed_servers,
             groups,
             excluded_regions,
+            storage: settings,
             unlisted,
             import,
         })
@@ -363,6 +363,8 @@ impl LoadedBackup {
 
     async fn recover(
         self,
+        keyring: &Keyring,
+        storage: &StorageSettings,
         config: &ServerConfig,
         clock: &SharedClock,
         rng: &SharedRng,
@@ -377,7 +379,84 @@ impl LoadedBackup {
         ownership::await_repairs(&engine)?;
         let mut warnings = BTreeSet::from_iter(ownership::settle(&engine, RegionalData::Lost)?);
 
-        warnings.extend(majority_loss::recover_restored(config.clone(), engine, clock, rng).await?);
+        warnings.extend(majority_loss::recover_restored(config.clone(), Arc::clone(&engine), clock, rng).await?);
+
+        // Only after the recovery does a write get an unused revision.
+        let (objects, supervisor) = open_registry(&engine, keyring, clock, rng)?;
+        let replaced = Box::pin(replace_settings(&objects, storage)).await;
+        supervisor.shut_down(SHUTDOWN_TIMEOUT).await;
+        replaced?;
         Ok(warnings)
+    }
+}
+
+/// Opens the registry in `engine`. The caller must shut the supervisor down.
+fn open_registry(
+    engine: &SharedEngine,
+    keyring: &Keyring,
+    clock: &SharedClock,
+    rng: &SharedRng,
+) -> Result<(Objects, Supervisor), BoxError> {
+    let sealer = keyring.sealer()?;
+    let deps = LocalStoreDeps {
+        writer: LogWriter::start(Arc::clone(engine), WriterOptions::default())?,
+        clock: Arc::clone(clock),
+        rng: Arc::clone(rng),
+        supervisor: Supervisor::default(),
+    };
+
+    let store = LocalStore::open(GroupId::MANAGEMENT, deps.clone())?;
+    Ok((sealed_objects(store, &sealer, rng), deps.supervisor))
+}
+
+/// Returns the settings of the storages in the kit or in the `backup`, whichever is newer.
+async fn newer_settings(
+    backup: &Objects,
+    taken_at: Timestamp,
+    in_kit: &StorageSettings,
+    exported_at: Timestamp,
+) -> Result<StorageSettings, ObjectError> {
+    if exported_at > taken_at {
+        return Ok(in_kit.clone());
+    }
+    read_settings(backup).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::fleet::storage::ExternalStorage;
+    use hanse_base::clock::SystemClock;
+    use hanse_base::rng::SystemRng;
+    use hanse_crypto::pki::Ca;
+    use hanse_crypto::seal::KEY_LEN;
+    use hanse_state::engine::MemoryEngine;
+
+    fn settings(url: &str) -> StorageSettings {
+        let storage = ExternalStorage {
+            url: url.to_owned(),
+            ..ExternalStorage::default()
+        };
+        StorageSettings {
+            external: BTreeMap::from([("eu".to_owned(), storage)]),
+            built_in_limit_bytes: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn restored_store_has_the_newer_settings_of_the_storages() {
+        let time = |offset: i64| Timestamp::from_millis(1_790_000_000_000 + offset);
+        let keyring = Keyring::new(Ca::generate("test", 1, time(0)).unwrap().key_pair(), [7; KEY_LEN]);
+        let engine: SharedEngine = Arc::new(MemoryEngine::new());
+        let opened = open_registry(&engine, &keyring, &SystemClock::shared(), &SystemRng::shared());
+        let (objects, _supervisor) = opened.unwrap();
+        replace_settings(&objects, &settings("/backup")).await.unwrap();
+
+        let in_kit = settings("/kit");
+        for (exported_at, expected) in [(-1, "/backup"), (1, "/kit")] {
+            let planned = newer_settings(&objects, time(0), &in_kit, time(exported_at)).await;
+            replace_settings(&objects, &planned.unwrap()).await.unwrap();
+            assert_eq!(read_settings(&objects).await.unwrap(), settings(expected));
+        }
     }
 }

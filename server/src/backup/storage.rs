@@ -10,7 +10,7 @@ mod rules;
 mod settings;
 mod upkeep;
 
-pub(crate) use admin::StorageAdmin;
+pub(crate) use admin::{StorageAdmin, replace_settings};
 pub(crate) use rules::{bound_region, read as read_rules};
 pub use settings::read_settings;
 

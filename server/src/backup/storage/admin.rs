@@ -287,6 +287,19 @@ async fn update(objects: &Objects, change: &Edit<'_>) -> ApiResult<()> {
     Ok(())
 }
 
+/// Stores `new` as the settings, without testing them. No server may be running.
+pub(crate) async fn replace_settings(objects: &Objects, new: &StorageSettings) -> Result<(), ObjectError> {
+    if read_settings(objects).await? == *new {
+        return Ok(());
+    }
+
+    let change = |settings: &mut StorageSettings| -> ApiResult<()> {
+        settings.clone_from(new);
+        Ok(())
+    };
+    try_update(objects, &change).await
+}
+
 async fn try_update(objects: &Objects, change: &Edit<'_>) -> Result<(), ObjectError> {
     let api = objects.api::<StorageSettingsObject>();
     let stored = api.get_opt(STORAGE_SETTINGS_NAME).await?;

@@ -216,7 +216,7 @@ async fn create_server(app: &App, args: &RestoreArgs, dir: &ServerDir, kit_file:
         .config_with_files(&dir.path().join(FILES_DIR))
         .map_err(server_error)?;
     let config = machine.configure(inherited, &plan.identity, dir)?;
-    let applied = workspace.apply(loaded, &plan, &config, &app.clock, &app.rng);
+    let applied = workspace.apply(&kit, loaded, &plan, &config, &app.clock, &app.rng);
     let warnings = Box::pin(applied).await.map_err(server_error)?;
 
     keyring_file.install(&kit.keyring).map_err(server_error)?;
