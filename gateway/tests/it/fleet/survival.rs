@@ -115,9 +115,14 @@ async fn member_sees_the_level_and_the_newest_usable_copy() {
     assert!(stored["status"]["survival"].is_null());
 
     let day = |number: u32| format!("2026-01-0{number}T00:00:00Z");
-    for (name, id, number) in [("installation", "uid-demo", 2), ("group-2", "uid-other", 9)] {
+    for (name, id, number, holder) in [
+        ("installation", "uid-demo", 2, "us-1"),
+        ("group-2", "uid-other", 9, "eu-1"),
+        ("group-3", "uid-demo", 8, "lost-1"),
+    ] {
         fixture.put(&BACKUP_STATES, "", name, json!({ "ids": [id] })).await;
-        let status = json!({ "latest": { "name": name, "time": day(number), "sizeBytes": 1 } });
+        let latest = json!({ "name": name, "time": day(number), "sizeBytes": 1 });
+        let status = json!({ "latest": latest, "location": { "servers": { holder: "any" } } });
         edit(&fixture, &BACKUP_STATES, name, |it| it["status"] = status.clone()).await;
     }
     assert_eq!(survival(&bob).await["lastBackup"], day(2));

@@ -6,7 +6,7 @@ use crate::admission::find;
 use crate::context::Context;
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
-use hanse_api::fleet::backup_status::BackupState;
+use hanse_api::fleet::backup_status::{BackupLocation, BackupState};
 use hanse_api::fleet::survival::{Failover, Fleet, Scenario, assess};
 use hanse_api::fleet::{PlacementPolicy, Region, Server, StoreGroup, Survival, SurvivalLevel};
 use hanse_api::kinds::BACKUP_STATES;
@@ -119,7 +119,7 @@ pub(crate) async fn add_status(context: &Context, tenants: &mut [Value]) {
 /// Returns what those of `tenants` that can be decoded survive, by their UID.
 async fn statuses(context: &Context, tenants: &[Value]) -> ApiResult<BTreeMap<String, Survival>> {
     let survey = Survey::read(context).await?;
-    let mut backups = scheduled_backups(context).await?;
+    let mut backups = scheduled_backups(context, &survey.servers).await?;
 
     let mut namespaces = BTreeSet::new();
     for tenant in tenants {
@@ -156,18 +156,29 @@ fn record(times: &mut BackupTimes, uid: String, time: Timestamp) {
     *newest = time.max(*newest);
 }
 
-/// Returns the tenant clusters that are in the newest complete backup of any series.
-async fn scheduled_backups(context: &Context) -> ApiResult<BackupTimes> {
+/// Returns the tenant clusters that are in the newest complete backup of any series, if that can be read.
+async fn scheduled_backups(context: &Context, servers: &[Server]) -> ApiResult<BackupTimes> {
     let states = context.backend.objects.api_of::<BackupState>(&BACKUP_STATES).local();
     let mut times = BackupTimes::new();
     for state in states.select(|_| true).await? {
         let BackupState { spec, status, .. } = state.object;
         let Some(latest) = status.latest else { continue };
+        if !status.location.is_some_and(|location| is_available(&location, servers)) {
+            continue;
+        }
+
         for uid in spec.ids {
             record(&mut times, uid, latest.time);
         }
     }
     Ok(times)
+}
+
+/// Returns true if a backup is in an external storage, or on a server that is online. The status of a group that is
+/// lost has no leader to update it.
+fn is_available(location: &BackupLocation, servers: &[Server]) -> bool {
+    let has_copy = |server: &Server| server.status.online && location.servers.contains_key(server.name());
+    location.is_external() || servers.iter().any(has_copy)
 }
 
 /// Adds the snapshots in `namespace` that can be restored. One whose file is in a region needs a server there.
