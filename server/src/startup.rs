@@ -405,7 +405,7 @@ impl<'a> Startup<'a> {
             clock: Arc::clone(self.clock),
             rng: Arc::clone(self.rng),
             sealer: self.secrets.sealer.clone(),
-            cluster_status: self.live_status(&parts.hub, parts.offers),
+            cluster_status: self.live_status(&parts.hub, parts.offers, Arc::clone(&parts.storage)),
             backups: parts.backups,
             metrics: self.metrics.clone(),
             supervisor: self.supervisor.clone(),
@@ -520,7 +520,12 @@ impl<'a> Startup<'a> {
     }
 
     /// Returns the source of the servers' live status, and starts this server's part in the export of kits.
-    fn live_status(&self, hub: &Arc<dyn AgentHub>, offers: Arc<Offers>) -> Arc<LiveStatus> {
+    fn live_status(
+        &self,
+        hub: &Arc<dyn AgentHub>,
+        offers: Arc<Offers>,
+        storage: Arc<dyn StorageService>,
+    ) -> Arc<LiveStatus> {
         let kits = Arc::new(KitService {
             config: self.config.clone(),
             keyring: self.secrets.keyring.clone(),
@@ -539,6 +544,7 @@ impl<'a> Startup<'a> {
             sample: status::SharedSample::default(),
             offers,
             kits,
+            storage,
         })
     }
 

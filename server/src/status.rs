@@ -13,12 +13,13 @@ use futures::future::{BoxFuture, Shared};
 use hanse_api::fleet::diagnostics::facts::{Check, Health};
 use hanse_api::fleet::diagnostics::rules;
 use hanse_api::fleet::repair_choice::RepairOffer;
+use hanse_api::fleet::storage::ServerStorageStatus;
 use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::fleet::{ReplicaStatus, RoundTrip, Server, ServerStatus};
 use hanse_base::clock::SharedClock;
 use hanse_base::rng::SharedRng;
 use hanse_consensus::{ClusterMembership, GROUPS, GroupId, MemberStatus, Node, NodeId};
-use hanse_gateway::{ClusterStatus, MembershipError};
+use hanse_gateway::{ClusterStatus, MembershipError, StorageService};
 use hanse_state::Store as _;
 use hanse_state::objects::{Objects, Stored};
 use hanse_telemetry::metrics::{self, Registry};
@@ -59,6 +60,8 @@ pub struct LiveStatus {
     pub(crate) offers: Arc<Offers>,
     /// The source of the facts about the recovery kit.
     pub(crate) kits: Arc<KitService>,
+    /// The source of the facts about the built-in storage.
+    pub(crate) storage: Arc<dyn StorageService>,
 }
 
 /// A sample that is complete or being taken. Every waiter drives it, so a client that stops reading delays no other.
@@ -143,6 +146,11 @@ impl ClusterStatus for LiveStatus {
 
     async fn repair_offers(&self, group: &StoreGroup) -> Result<Vec<RepairOffer>, String> {
         self.offers.collect(group).await
+    }
+
+    async fn built_in_storage(&self) -> Result<Vec<ServerStorageStatus>, String> {
+        let status = self.storage.status().await.map_err(|error| error.message)?;
+        Ok(status.servers)
     }
 
     async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), MembershipError> {

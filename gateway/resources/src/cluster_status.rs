@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use hanse_api::fleet::repair_choice::RepairOffer;
+use hanse_api::fleet::storage::ServerStorageStatus;
 use hanse_api::fleet::{Server, StoreGroup};
 use hanse_state::StoreError;
 use hanse_state::objects::Objects;
@@ -50,6 +51,14 @@ pub trait ClusterStatus: Send + Sync + 'static {
     ///
     /// Returns the reason, with a remedy, if a running server does not say.
     async fn repair_offers(&self, _group: &StoreGroup) -> Result<Vec<RepairOffer>, String> {
+        Ok(Vec::new())
+    }
+    /// Asks every server about its part of the built-in storage.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if this server cannot ask them.
+    async fn built_in_storage(&self) -> Result<Vec<ServerStorageStatus>, String> {
         Ok(Vec::new())
     }
     /// Permanently removes the server with this name and ID, and deletes its object through `objects`. Idempotent.

@@ -9,6 +9,7 @@ use crate::columns::{Column, cell, column, wide_column};
 use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::fleet::Server;
+use hanse_api::fleet::storage::StorageUsage;
 use hanse_api::kinds::SERVERS;
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::Backend;
@@ -87,6 +88,8 @@ impl TypedKind for Servers {
         let mut plan = DeletePlan::default();
         if let Some(authz) = authz {
             plan.warnings = removal_warnings(authz.context, Proposal::RemoveServer(object.name())).await;
+            plan.warnings
+                .extend(storage_warning(authz.context, object.name()).await);
         }
         Ok(plan)
     }
@@ -118,5 +121,59 @@ impl TypedKind for Servers {
         servers
             .map(|server| (server.metadata.name, serde_json::json!(server.status)))
             .collect()
+    }
+}
+
+/// Returns the warning about the files that the built-in storage loses with the server `name`.
+async fn storage_warning(context: &Context, name: &str) -> Option<String> {
+    match context.cluster_status.built_in_storage().await {
+        Ok(servers) => lost_files(servers.iter().find(|server| server.name == name)?.usage),
+        Err(reason) => {
+            tracing::warn!(reason, "cannot tell which files a removal loses");
+            lost_files(None)
+        }
+    }
+}
+
+/// Describes the files that only one server has, from the `usage` that it has reported.
+fn lost_files(usage: Option<StorageUsage>) -> Option<String> {
+    if usage.is_some_and(|usage| usage.used_bytes == 0) {
+        return None;
+    }
+
+    let files = match usage.and_then(|usage| usage.copies).map(|copies| copies.single) {
+        Some(0) => return None,
+        Some(count) => format!("{count} file(s) of backups and snapshots that only this server has"),
+        None => "any backups and snapshots that only this server has, which it has not reported".to_owned(),
+    };
+    Some(format!(
+        "storage: {files}; keep its directory data/storage, or first add a server to its region and wait until `hanse \
+         storage get` shows the copies"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::fleet::storage::CopyCounts;
+
+    #[test]
+    fn removal_warns_unless_every_file_is_known_to_have_another_copy() {
+        let usage = |used_bytes: u64, single: Option<u64>| StorageUsage {
+            used_bytes,
+            limit_bytes: 100,
+            copies: single.map(|single| CopyCounts { single, lacking: 0 }),
+        };
+        for (reported, expected) in [
+            (Some(usage(9, Some(0))), None),
+            (Some(usage(0, None)), None),
+            (Some(usage(9, Some(2))), Some("2 file(s)")),
+            (Some(usage(9, None)), Some("not reported")),
+            (None, Some("not reported")),
+        ] {
+            let warning = lost_files(reported);
+            assert_eq!(warning.is_some(), expected.is_some(), "{reported:?}");
+            assert!(warning.unwrap_or_default().contains(expected.unwrap_or_default()));
+        }
     }
 }
