@@ -137,6 +137,9 @@ fn one_command_restores_a_lost_installation_with_its_regional_group() -> Result<
     let key = fs::read_to_string(site.region_dir("eu").join("admin.key"))?;
     site.as_user(&key)?.hanse("server list")?;
 
+    // The kit names servers that have been replaced.
+    wait_for_finding(&site, "^kit .* is stale")?;
+    site.export_kit(EU_CONFIG)?;
     wait_for_finding(&site, "^kit .* Passed")?;
     step(&site, "server keyring rotate-encryption-key")?;
     wait_for_text("the keyring has changed", || site.run("hanse doctor || true"))?;
