@@ -122,7 +122,10 @@ fn has_been_due(fleet: &Fleet, running: &ControlPlane) -> bool {
     let intent = &running.intent;
     let applies = |window: &&Window| window.holder == intent.tenant || window.holder == intent.project;
     let windows = Vec::from_iter(requests.windows.iter().filter(applies));
-    let (Some(first_window), Some(release)) = (windows.first(), requests.added_releases.get(running.release())) else {
+    let Some(first_window) = windows.first() else {
+        return false;
+    };
+    let Some(release) = requests.added_releases.get(running.release()) else {
         return false;
     };
     let Some(unpaused_at) = release.unpaused_at else {
