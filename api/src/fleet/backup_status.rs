@@ -4,6 +4,7 @@
 
 use super::storage::BUILT_IN;
 use crate::meta::Object;
+use crate::quantity::format_bytes;
 use crate::services::retention::{MAX_CLOCK_SKEW, Schedule};
 use crate::{Condition, Conditions, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -136,6 +137,9 @@ pub struct BackupStatus {
     pub verified_at: Option<Timestamp>,
     /// The backups that the storage had at the latest attempt, oldest first.
     pub backups: Vec<Backup>,
+    /// Size that the readable ones may have together in the built-in storage. Above it, they are thinned out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share_bytes: Option<u64>,
     /// The condition `BackedUp`.
     pub conditions: Vec<Condition>,
 }
@@ -184,6 +188,36 @@ impl BackupStatus {
     pub fn awaits_external_copy(&self) -> bool {
         let is_built_in = self.location.as_ref().is_some_and(|location| !location.is_external());
         is_built_in && self.settings.url != BUILT_IN
+    }
+
+    /// Returns true if the readable backups, and one more like the largest, have at most `share_bytes`.
+    ///
+    /// Unlike a record of the latest deletion, this stays false for as long as space decides how many are kept.
+    pub fn can_grow_within(&self, share_bytes: u64) -> bool {
+        let largest = self.readable_sizes().max().unwrap_or(0);
+        self.readable_sizes().sum::<u64>() + largest <= share_bytes
+    }
+
+    /// Describes the lack of space, if the backups have used up their share of the built-in storage.
+    pub fn shortage(&self) -> Option<String> {
+        let share_bytes = self.share_bytes.filter(|bytes| !self.can_grow_within(*bytes))?;
+        let share = format_bytes(share_bytes);
+        let count = self.readable_sizes().count();
+
+        if self.readable_sizes().sum::<u64>() > share_bytes {
+            return Some(format!(
+                "the {count} backup(s) that must be kept exceed their share of {share} in the built-in storage, so the \
+                 next one may not fit"
+            ));
+        }
+        Some(format!(
+            "the {count} backup(s) fill their share of {share} in the built-in storage, so older ones are thinned out"
+        ))
+    }
+
+    fn readable_sizes(&self) -> impl Iterator<Item = u64> {
+        let readable = self.backups.iter().filter(|backup| backup.problem.is_none());
+        readable.map(|backup| backup.size_bytes)
     }
 
     /// Records the settings of an attempt. The backups in another storage no longer count.
@@ -285,6 +319,24 @@ mod tests {
         let hourly = Schedule::parse("0 * * * *", None).unwrap();
         status.observe(vec![backup(1), backup(2)], &hourly, minute(2));
         assert!(status.needs_verification(minute(2)));
+    }
+
+    #[test]
+    fn shortage_begins_before_the_share_is_exceeded() {
+        let mut status = observed(vec![backup(1), backup(2), backup(3)], minute(3));
+        for (share_bytes, expected) in [
+            (None, None),
+            (Some(4), None),
+            (Some(3), Some("thinned out")),
+            (Some(2), Some("may not fit")),
+        ] {
+            status.share_bytes = share_bytes;
+            match (status.shortage(), expected) {
+                (None, None) => {}
+                (Some(shortage), Some(ending)) => assert!(shortage.ends_with(ending), "{shortage}"),
+                (shortage, _) => panic!("{share_bytes:?}: {shortage:?}"),
+            }
+        }
     }
 
     #[test]

@@ -139,6 +139,8 @@ pub struct StorageUsage {
     pub used_bytes: u64,
     /// Size that they may have. It is below the setting while the disk is nearly full.
     pub limit_bytes: u64,
+    /// The limit that applies without a setting.
+    pub default_limit_bytes: u64,
     /// The result of its latest check of their copies. Absent if that is unknown.
     #[serde(skip_serializing_if = "is_default")]
     pub copies: Option<CopyCounts>,

@@ -149,6 +149,40 @@ impl Retention {
         (0..copies.len()).filter(|index| !kept.contains(index)).collect()
     }
 
+    /// Returns this retention with a `max_count` at which the remaining `copies` have at most `max_bytes`, and one more
+    /// would not fit. It is never lower than [`MIN_COPIES_FOR_PERIOD`], even if those are too large.
+    ///
+    /// `bytes_of` returns the size of the copy with an index. The other arguments are as for [`Self::expired`].
+    #[must_use]
+    pub fn within(
+        self,
+        max_bytes: u64,
+        copies: &[StoredCopy<'_>],
+        bytes_of: impl Fn(usize) -> u64,
+        is_needed: impl Fn(&str, Timestamp) -> bool,
+    ) -> Self {
+        let fits = |max_count: u32| {
+            let expired = Self { max_count, ..self }.expired(copies, &is_needed);
+            let remaining = (0..copies.len()).filter(|index| expired.binary_search(index).is_err());
+            remaining.map(&bytes_of).sum::<u64>() <= max_bytes
+        };
+        if fits(self.max_count) {
+            return self;
+        }
+
+        let mut max_count = MIN_COPIES_FOR_PERIOD;
+        let mut too_many = self.max_count;
+        while max_count + 1 < too_many {
+            let middle = max_count.midpoint(too_many);
+            if fits(middle) {
+                max_count = middle;
+            } else {
+                too_many = middle;
+            }
+        }
+        Self { max_count, ..self }
+    }
+
     /// Returns the indexes of the `copies` that replace the [expired](Self::expired) ones: the [`irreplaceable`] ones,
     /// and the complete ones that remain before and after each expired one. It is empty if none has expired.
     ///

@@ -251,14 +251,15 @@ impl ScheduledBackups {
 
         let storage = self.storage_of(series);
         let settings = settings(&schedule.spec, storage.as_ref().map_or("", Storage::url));
-        let has_moved = match &storage {
+        let has_changed = match &storage {
             Ok(storage) if locates && storage.url() == BUILT_IN => {
                 locate(storage, &state.status).await != state.status.location
+                    || has_gained_space(storage, &state.status).await
             }
             _ => false,
         };
         let is_outdated =
-            has_moved || state.status.settings != settings || state.status.needs_verification(self.clock.wall());
+            has_changed || state.status.settings != settings || state.status.needs_verification(self.clock.wall());
         if !is_outdated && !self.is_due(series, &state).await? {
             return Ok(true);
         }
@@ -352,7 +353,7 @@ impl ScheduledBackups {
         })
     }
 
-    /// Records the catalog, and whether its newest complete backup can be read and where it is.
+    /// Records the catalog and its share, and whether its newest complete backup can be read and where it is.
     async fn inspect(
         &self,
         storage: &Storage,
@@ -366,6 +367,9 @@ impl ScheduledBackups {
         let location = locate(storage, &state.status).await;
         state.status.location = location;
         state.status.verified_at = verified?.map(|_| self.clock.wall());
+
+        let share_bytes = backups::share(storage, &state.status.backups).await?;
+        state.status.share_bytes = share_bytes;
         Ok(())
     }
 
@@ -472,6 +476,21 @@ async fn locate(storage: &Storage, status: &BackupStatus) -> Option<BackupLocati
         Err(error) => {
             tracing::warn!(name, %error, "cannot find the newest backup");
             None
+        }
+    }
+}
+
+/// Returns true if `status` reports a lack of space that has ended, for example because the limit was raised.
+async fn has_gained_space(storage: &Storage, status: &BackupStatus) -> bool {
+    if status.shortage().is_none() {
+        return false;
+    }
+
+    match backups::share(storage, &status.backups).await {
+        Ok(share) => share.is_none_or(|bytes| status.can_grow_within(bytes)),
+        Err(error) => {
+            tracing::warn!(%error, "cannot measure the space for backups");
+            false
         }
     }
 }

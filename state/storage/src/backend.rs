@@ -55,6 +55,12 @@ pub(crate) trait Backend: Send + Sync {
     /// Returns the files below `folder`, at any depth.
     async fn walk(&self, folder: &str) -> Result<FileSizes, StorageError>;
 
+    /// Returns the bytes that a series of backups may keep, whose files have the paths `series`. It is `None` if the
+    /// series is empty, or if new files go to an external storage.
+    async fn share(&self, _series: &[String]) -> Result<Option<u64>, StorageError> {
+        Ok(None)
+    }
+
     /// Returns the ID of a directory, after creating both if necessary. It is empty for any other storage.
     async fn directory_id(&self) -> Result<String, StorageError> {
         Ok(String::new())

@@ -245,7 +245,7 @@ impl Catalog {
     }
 
     /// Deletes the backups that `retention` does not keep, and the leftovers of those that were interrupted long before
-    /// `now`. `is_needed` is as for [`Retention::expired`].
+    /// `now`. `is_needed` is as for [`Retention::expired`]. Backups above their [`share`] are thinned out further.
     ///
     /// Backups with a problem are kept, because they may belong to another installation or have another format.
     ///
@@ -258,11 +258,15 @@ impl Catalog {
         is_needed: impl Fn(&str, Timestamp) -> bool + Sync,
         now: Timestamp,
     ) -> Result<(), StorageError> {
+        let max_bytes = share(&self.storage, &self.backups()).await?;
+
         // Each round verifies one more backup.
         let expired = loop {
             let readable = Vec::from_iter(self.readable());
             let copies = Vec::from_iter(readable.iter().map(|entry| entry.as_copy()));
             let name_of = |index: usize| readable[index].backup.name.clone();
+            let bytes_of = |index: usize| readable[index].backup.size_bytes;
+            let retention = max_bytes.map_or(retention, |max| retention.within(max, &copies, bytes_of, &is_needed));
 
             let mut replacements = retention.replacements(&copies, &is_needed).into_iter();
             match replacements.find(|index| !readable[*index].is_verified).map(name_of) {
@@ -361,6 +365,18 @@ pub async fn locate(storage: &Storage, name: &str) -> Result<BackupLocation, Sto
         url: String::new(),
         servers: holders.into_iter().map(|holder| (holder.name, holder.region)).collect(),
     })
+}
+
+/// Returns the bytes that the readable ones of `backups`, which are all of their series, may have together. It is
+/// `None` if there are none, or if the storage is external.
+///
+/// # Errors
+///
+/// Returns an error if this server's part of the built-in storage cannot be measured.
+pub async fn share(storage: &Storage, backups: &[Backup]) -> Result<Option<u64>, StorageError> {
+    let readable = backups.iter().filter(|backup| backup.problem.is_none());
+    let paths = Vec::from_iter(readable.map(|backup| data_path(storage, &backup.name)));
+    storage.share(&paths).await
 }
 
 async fn delete_leftovers(storage: &Storage, now: Timestamp) -> Result<(), StorageError> {

@@ -192,6 +192,11 @@ impl Storage {
         self.limited(self.backend.holders(checked(path)?)).await
     }
 
+    /// Returns the bytes that the series of backups with the files at the paths `series` may keep, if that is limited.
+    pub(crate) async fn share(&self, series: &[String]) -> Result<Option<u64>, StorageError> {
+        self.limited(self.backend.share(series)).await
+    }
+
     /// Encrypts `content` with a new key, and stores it durably. The file can be read only with the result.
     ///
     /// Use a new `path` for each attempt, because a late attempt would replace the file of a successful one. Dropping

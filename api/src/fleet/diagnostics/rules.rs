@@ -369,6 +369,11 @@ fn backups(group: Option<&str>, status: &BackupStatus, now: Timestamp) -> Findin
         message = format!("{message}; {}", failure.message);
     }
 
+    let shortage = status.shortage();
+    if let Some(shortage) = &shortage {
+        message = format!("{message}; {shortage}");
+    }
+
     Finding::new(Check::Backups, &subject, message)
         .fail_if(
             status.failure().is_some_and(|failure| failure.reason == INCOMPLETE),
@@ -385,6 +390,11 @@ fn backups(group: Option<&str>, status: &BackupStatus, now: Timestamp) -> Findin
         .warn_if(
             status.latest.is_none(),
             &format!("Wait for the first backup, which the leader of {taken_by} takes."),
+        )
+        .warn_if(
+            shortage.is_some(),
+            "Raise the limit with `hanse storage limit`, or choose a bucket with `hanse storage set`, with --region \
+             for a regional store group.",
         )
         .warn_if(
             since_read.is_none_or(|time| time > VERIFY_INTERVAL + MAX_BACKUP_DELAY),

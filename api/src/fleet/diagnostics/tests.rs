@@ -42,6 +42,9 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
             "verifiedAt": day("1970-01-01"),
         }})
     };
+    let mut cramped = backup_on(json!({"a": "eu", "b": "eu"}));
+    cramped["local"]["backups"] = json!([cramped["local"]["latest"]]);
+    cramped["local"]["shareBytes"] = json!(1);
     for (path, value, expected) in [
         ("/observer", json!("b"), ""),
         ("/servers", json!([first]), "quorum Warning"),
@@ -56,6 +59,7 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
         ("/groupBackups", json!({"local": {}}), "backups Warning"),
         ("/groupBackups", backup_on(json!({"a": "eu"})), "backups Warning"),
         ("/groupBackups", backup_on(json!({"a": "eu", "b": "eu"})), ""),
+        ("/groupBackups", cramped, "backups Warning"),
         ("/restoreCommands", json!({"local": "restore it"}), "backups Failed"),
         ("/unrepairedGroups", json!({"local": "eu"}), "quorum Failed"),
         ("/kit", json!({}), "kit Advice"),

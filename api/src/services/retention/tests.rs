@@ -22,6 +22,7 @@ struct Run {
     is_complete: bool,
     /// The tenants whose data it has.
     holds: [bool; TENANTS],
+    bytes: u64,
 }
 
 const DAILY: Run = Run {
@@ -29,6 +30,7 @@ const DAILY: Run = Run {
     jump: 0,
     is_complete: true,
     holds: [true; TENANTS],
+    bytes: 1,
 };
 const EXTRA: Run = Run { after: 4000, ..DAILY };
 
@@ -40,12 +42,14 @@ struct File {
     series_age: Duration,
     is_complete: bool,
     tenants: Vec<String>,
+    bytes: u64,
 }
 
 /// A series with a daily schedule, to which retention is applied after each run.
 struct Series {
     schedule: Schedule,
     retention: Retention,
+    max_bytes: u64,
     files: Vec<File>,
     /// True milliseconds since the start.
     elapsed: i64,
@@ -57,6 +61,7 @@ impl Series {
         Self {
             schedule: Schedule::parse("0 0 * * *", None).unwrap(),
             retention: Retention { period_days, max_count },
+            max_bytes: u64::MAX,
             files: Vec::new(),
             elapsed: 0,
             clock_error: 0,
@@ -76,6 +81,7 @@ impl Series {
             series_age: self.complete().last().map(age_after).unwrap_or_default(),
             is_complete: run.is_complete,
             tenants: held.map(|tenant| tenant.to_string()).collect(),
+            bytes: run.bytes,
         };
         self.files.push(file);
 
@@ -87,7 +93,10 @@ impl Series {
             tenants: &file.tenants,
         }));
         // The tenant 0 has been deleted.
-        let expired = self.retention.expired(&copies, |tenant, _| tenant != "0");
+        let is_needed = |tenant: &str, _: Timestamp| tenant != "0";
+        let bytes_of = |index: usize| self.files[index].bytes;
+        let retention = self.retention.within(self.max_bytes, &copies, bytes_of, is_needed);
+        let expired = retention.expired(&copies, is_needed);
         for index in expired.into_iter().rev() {
             self.files.remove(index);
         }
@@ -95,6 +104,10 @@ impl Series {
 
     fn repeat(&mut self, count: usize, run: Run) {
         (0..count).for_each(|_| self.run(run));
+    }
+
+    fn bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes).sum()
     }
 
     fn complete(&self) -> Vec<File> {
@@ -119,6 +132,7 @@ fn runs(jumps: impl Strategy<Value = i64> + 'static) -> impl Strategy<Value = Ve
         jump,
         is_complete,
         holds,
+        bytes: 1,
     });
     prop::collection::vec(run, 1..60)
 }
@@ -154,6 +168,26 @@ proptest! {
         max in MIN_COPIES_FOR_PERIOD..12,
     ) {
         check_period(Series::new(period, max), runs)?;
+    }
+
+    #[test]
+    fn lack_of_space_never_shortens_the_period(runs in runs(-DAY..DAY), period in 1..10_u32, max_bytes in 0..12_u64) {
+        let mut series = Series::new(period, 100);
+        series.max_bytes = max_bytes;
+        check_period(series, runs)?;
+    }
+
+    #[test]
+    fn series_keeps_its_share_or_only_the_fewest_copies(sizes in prop::collection::vec(1..60_u64, 1..60)) {
+        let mut series = Series::new(14, 100);
+        series.max_bytes = 100;
+        for bytes in sizes {
+            let before = series.files.len();
+            series.run(Run { bytes, ..DAILY });
+            prop_assert!(series.bytes() <= 100 || series.files.len() <= MIN_COPIES_FOR_PERIOD as usize);
+            prop_assert!(before < 2 || series.files.len() >= 2);
+            prop_assert_eq!(series.files.last().map(|file| file.taken), Some(series.elapsed));
+        }
     }
 
     /// Two servers with different clocks take turns, as after elections.
@@ -223,6 +257,32 @@ fn loop_of_runs_displaces_no_daily_copy() {
     series.repeat(200, EXTRA);
     assert_eq!(series.files.len(), 40);
     assert!(series.files.starts_with(&daily));
+}
+
+#[test]
+fn growing_series_always_has_space_for_its_next_copy() {
+    const LIMIT: u64 = 1000;
+    let mut series = Series::new(14, 100);
+    series.max_bytes = LIMIT / 2;
+    for bytes in 1..=LIMIT / 4 {
+        assert!(series.bytes() + bytes <= LIMIT, "day {bytes}");
+        series.run(Run { bytes, ..DAILY });
+        assert!(bytes < 15 || series.covered() >= 14 * DAY, "day {bytes}");
+    }
+}
+
+#[test]
+fn outsized_copy_displaces_only_what_exceeds_the_share() {
+    for (bytes, remaining) in [(10, 11), (14, 7), (18, 3), (500, 3)] {
+        let mut series = Series::new(14, 100);
+        series.max_bytes = 20;
+        series.repeat(10, DAILY);
+        let oldest = series.files[0].clone();
+
+        series.run(Run { bytes, ..DAILY });
+        assert_eq!(series.files.len(), remaining, "{bytes} bytes");
+        assert_eq!(series.files[0], oldest);
+    }
 }
 
 #[test]

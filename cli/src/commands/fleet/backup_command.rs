@@ -161,6 +161,11 @@ async fn list_from_server(app: &App, store_group: Option<&str>, format: Format) 
         app.output
             .note(&format!("the newest complete backup is kept {location}"));
     }
+    if let Some(shortage) = status.shortage() {
+        app.output.note(&format!(
+            "warning: {shortage}; run `hanse storage limit` or `hanse storage set`"
+        ));
+    }
     app.output.note(&match status.failure() {
         Some(failure) => failure.message.clone(),
         None => format!("the next backup is due at {}", status.next_time),

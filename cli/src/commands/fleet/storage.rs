@@ -1,17 +1,22 @@
 //! `hanse storage`: shows and changes where snapshots and scheduled backups are kept (docs/guides/storage.md).
 
 use crate::app::App;
+use crate::confirm::ConfirmArgs;
 use crate::flags::OutputArgs;
 use crate::output::secret;
 use crate::output::table::Table;
 use clap::{Args, Subcommand};
 use hanse_api::fleet::storage::{
     BUILT_IN, CopyCounts, ExternalStorage, STORAGE_PATH, ServerStorageStatus, StorageChange, StorageStatus,
+    StorageUsage,
 };
 use hanse_api::quantity::{Quantity, format_bytes};
 use hanse_local::error::{Error, Result};
 use hanse_local::files;
 use std::path::{Path, PathBuf};
+
+/// A limit of this many times the size of a server's files leaves every series of backups within its share.
+const SAFE_LIMIT_FACTOR: u64 = 3;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StorageCommand {
@@ -32,6 +37,8 @@ pub(crate) enum StorageCommand {
     Limit {
         /// A size such as 50Gi, or "default" for a quarter of the disk
         size: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
 }
 
@@ -102,9 +109,16 @@ pub(crate) async fn run(app: &App, command: &StorageCommand) -> Result<()> {
         }
         StorageCommand::Set { url, access, scope } => scope.change_to(Some(access.describe(url)?)),
         StorageCommand::Reset(scope) => scope.change_to(None),
-        StorageCommand::Limit { size } => StorageChange::BuiltInLimit {
-            bytes: parse_limit(size)?,
-        },
+        StorageCommand::Limit { size, confirm } => {
+            let bytes = parse_limit(size)?;
+            let status: StorageStatus = management.fetch(STORAGE_PATH).await?;
+            let mut usages = status.servers.iter().filter_map(|server| server.usage);
+            if usages.any(|usage| may_thin_backups(bytes, usage)) {
+                let warning = "with this limit, older backups may be deleted to leave space for new ones";
+                confirm.ask(app, warning, "storage", BUILT_IN)?;
+            }
+            StorageChange::BuiltInLimit { bytes }
+        }
     };
 
     let status: StorageStatus = management.call(STORAGE_PATH.to_owned(), &change).await?;
@@ -133,6 +147,12 @@ fn parse_limit(text: &str) -> Result<Option<u64>> {
     let size = text.parse::<Quantity>();
     let size = size.map_err(|error| Error::usage(format!("the size {error}, or \"default\"")))?;
     Ok(Some(size.in_units_of(Quantity::ONE)))
+}
+
+/// Returns true if the new `limit` is lower than that of a server, and may be too low for the backups that it has.
+fn may_thin_backups(limit: Option<u64>, usage: StorageUsage) -> bool {
+    let limit = limit.unwrap_or(usage.default_limit_bytes);
+    limit < usage.limit_bytes && limit / SAFE_LIMIT_FACTOR < usage.used_bytes
 }
 
 fn describe(app: &App, status: &StorageStatus) -> String {

@@ -19,7 +19,7 @@ fn platform_webhook_receives_quota_snapshot_failover_and_deletion_events() -> Re
         "{quota}"
     );
 
-    installation.hanse("storage limit 1")?;
+    installation.hanse("storage limit 1 --yes")?;
     ensure!(installation.hanse("snapshot create web").is_err());
     ensure!(events(&installation, "snapshot.failed", 1)?[0]["data"]["tenant"] == "web");
     installation.hanse("storage limit default")?;

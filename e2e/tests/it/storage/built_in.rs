@@ -225,6 +225,35 @@ async fn full_server_rejects_the_new_file_and_keeps_the_others() -> Result<()> {
 }
 
 #[tokio::test]
+async fn series_is_thinned_out_so_that_the_next_backup_fits() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let network = Network::up(dir.path(), deps(1)).await;
+    let storage = network.storage("eu-1");
+    let first = add_backup(&storage, 1, Contents::default()).await?;
+    let server = network.server("eu-1");
+    let one_backup = server.usage().await?.used_bytes;
+    server.set_limit(Some(10 * one_backup));
+
+    // All are within the period and the count of the retention, which would keep ten.
+    for _ in 0..15 {
+        let newest = add_backup(&storage, 1, Contents::default()).await?;
+        let remaining = prune(&storage, 1).await?;
+        assert_eq!(remaining.first(), Some(&first));
+        assert_eq!(remaining.last(), Some(&newest));
+    }
+
+    let remaining = prune(&storage, 1).await?;
+    let bytes: u64 = remaining.iter().map(|backup| backup.size_bytes).sum();
+    let share = backups::share(&storage, &remaining).await?;
+    ensure!(remaining.len() > 3 && Some(bytes) <= share, "{remaining:?}");
+
+    // A backup that does not fit displaces none.
+    assert_fails(storage.put("backups/big", content(4 << 20)).await, "may use only");
+    assert_eq!(prune(&storage, 1).await?, remaining);
+    Ok(())
+}
+
+#[tokio::test]
 async fn series_continues_in_an_external_storage_and_its_earlier_backups_expire() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let network = Network::up(dir.path(), deps(1)).await;

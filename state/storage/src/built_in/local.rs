@@ -1,10 +1,9 @@
 //! The files of the built-in storage that this server has, within their limit.
 
-use super::space::{Amount, Space};
+use super::space::{Amount, Owner, Space};
 use crate::backend::{Backend as _, Chunks, blocking};
 use crate::directory::{Directory, is_partial};
 use crate::error::StorageError;
-use crate::paths::namespace_of;
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
@@ -38,28 +37,28 @@ impl LocalFiles {
         }
     }
 
-    /// Measures the space for the snapshots of the project with `namespace`, or for backups.
-    pub(super) async fn space(&self, namespace: Option<&str>) -> Result<Space, StorageError> {
-        let files = self.directory.walk("").await?;
+    /// Measures the space for `owner`, without the files at the paths `ignored`.
+    pub(super) async fn space<'a>(&self, owner: Owner<'a>, ignored: &[String]) -> Result<Space<'a>, StorageError> {
+        let mut files = self.directory.walk("").await?;
+        for path in ignored {
+            files.remove(path);
+        }
+
         let measure_disk = Arc::clone(&self.measure_disk);
         let disk = blocking(move || Ok(measure_disk()?)).await?;
         let limit = *self.limit_bytes.borrow();
-        Ok(Space::new(&files, disk, limit, namespace))
+        Ok(Space::new(&files, disk, limit, owner))
     }
 
     /// Writes a file. If it does not fit, it is discarded, and no other file is deleted.
     pub(super) async fn write(&self, path: &str, content: Chunks<'_>) -> Result<(), StorageError> {
-        let namespace = namespace_of(path);
+        let owner = Owner::of(path);
         let before = *self.written.borrow();
-        let space = self.space(namespace).await?;
+        let space = self.space(owner, &[]).await?;
 
         let admit = move |chunk: Result<Bytes, StorageError>| -> Result<Bytes, StorageError> {
             let chunk = chunk?;
-            let after = self.count(chunk.len() as u64, namespace.is_some());
-            let added = Amount {
-                total: after.total - before.total,
-                snapshots: after.snapshots - before.snapshots,
-            };
+            let added = self.count(owner, chunk.len() as u64).since(before);
             match space.refusal(added) {
                 Some(reason) => Err(StorageError::BuiltInFull(format!("server {} {reason}", self.server))),
                 None => Ok(chunk),
@@ -68,13 +67,8 @@ impl LocalFiles {
         self.directory.write(path, content.map(admit).boxed()).await
     }
 
-    fn count(&self, bytes: u64, is_snapshot: bool) -> Amount {
-        self.written.send_modify(|written| {
-            written.total += bytes;
-            if is_snapshot {
-                written.snapshots += bytes;
-            }
-        });
+    fn count(&self, owner: Owner<'_>, bytes: u64) -> Amount {
+        self.written.send_modify(|written| written.charge(owner, bytes));
         *self.written.borrow()
     }
 

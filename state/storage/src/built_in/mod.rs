@@ -30,6 +30,7 @@ use hanse_base::clock::{SharedClock, timeout};
 use local::LocalFiles;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use space::Owner;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -160,10 +161,11 @@ impl BuiltIn {
     ///
     /// Returns an error if the directory or its disk cannot be examined.
     pub async fn usage(&self) -> Result<StorageUsage, StorageError> {
-        let space = self.files.space(None).await?;
+        let space = self.files.space(Owner::Installation, &[]).await?;
         Ok(StorageUsage {
-            used_bytes: space.used.total,
+            used_bytes: space.used.total(),
             limit_bytes: space.capacity,
+            default_limit_bytes: space.default_limit,
             copies: self.copies(),
         })
     }
@@ -445,6 +447,15 @@ impl Backend for BuiltIn {
     async fn walk(&self, folder: &str) -> Result<FileSizes, StorageError> {
         let lists = self.ask_all::<FileSizes>(Request::Walk(folder.to_owned())).await?;
         Ok(lists.into_iter().flat_map(|(_, files)| files).collect())
+    }
+
+    /// Only this server's space counts, because it must take the next backup before any other can.
+    async fn share(&self, series: &[String]) -> Result<Option<u64>, StorageError> {
+        let Some(path) = series.first() else {
+            return Ok(None);
+        };
+        let space = self.files.space(Owner::of(path), series).await?;
+        Ok(Some(space.share()))
     }
 }
 

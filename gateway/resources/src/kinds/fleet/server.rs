@@ -162,6 +162,7 @@ mod tests {
         let usage = |used_bytes: u64, single: Option<u64>| StorageUsage {
             used_bytes,
             limit_bytes: 100,
+            default_limit_bytes: 100,
             copies: single.map(|single| CopyCounts { single, lacking: 0 }),
         };
         for (reported, expected) in [
