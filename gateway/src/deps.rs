@@ -79,7 +79,8 @@ pub trait StorageService: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns an error if a server cannot use the new storage, or if that lacks files of the current one.
+    /// Returns an error if a server cannot use the new storage, or if that lacks files of the current one. The
+    /// deletion of a backup fails if it does not exist, or is the only complete and readable one.
     async fn change(&self, objects: &Objects, change: StorageChange) -> ApiResult<()>;
 }
 

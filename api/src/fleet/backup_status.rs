@@ -28,7 +28,7 @@ pub type BackupState = Object<LatestTenants, BackupStatus>;
 
 /// The tenants in the newest complete backup of a series. The series from which they have moved cannot read its
 /// storage, and need to know when their own copy has a replacement.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LatestTenants {
     /// Their IDs.
@@ -246,6 +246,16 @@ impl BackupStatus {
             backups.retain(|backup| backup.problem.is_none());
         }
         self.backups = backups.split_off(backups.len().saturating_sub(MAX_LISTED_BACKUPS));
+    }
+
+    /// Records that an administrator has deleted the backup `name`, and makes the leader read the storage again.
+    pub fn forget(&mut self, name: &str) {
+        self.backups.retain(|backup| backup.name != name);
+        self.verified_at = None;
+        if self.latest.as_ref().is_some_and(|latest| latest.name == name) {
+            self.latest = self.backups.iter().rfind(|backup| backup.is_complete()).cloned();
+            self.location = None;
+        }
     }
 
     /// Sets the condition from the `outcome` of an attempt that ended at `now`. A failed one stays due.

@@ -82,7 +82,7 @@ impl ExternalStorage {
     }
 }
 
-/// A request to change the [`StorageSettings`].
+/// A request to change the [`StorageSettings`], or what a storage has.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum StorageChange {
@@ -103,6 +103,15 @@ pub enum StorageChange {
         /// The new limit. `None` stands for the default.
         #[serde(default)]
         bytes: Option<u64>,
+    },
+    /// Deletes a scheduled backup, unless it is the only complete and readable one of its series.
+    #[serde(rename_all = "camelCase")]
+    DeleteBackup {
+        /// Name of the backup.
+        name: String,
+        /// Its regional store group. `None` stands for the installation.
+        #[serde(default)]
+        store_group: Option<String>,
     },
 }
 

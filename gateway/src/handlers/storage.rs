@@ -54,5 +54,6 @@ async fn read_change(head: &Parts, body: Body) -> ApiResult<StorageChange> {
 
     // The decoder's message could quote the credentials.
     let bytes = body::read(&head.headers, body, MAX_BODY_BYTES).await?;
-    serde_json::from_slice(&bytes).map_err(|_| reject("the body must have either location or builtInLimit"))
+    serde_json::from_slice(&bytes)
+        .map_err(|_| reject("the body must have one of location, builtInLimit and deleteBackup"))
 }

@@ -81,6 +81,7 @@ impl ServerStorage {
         let admin = Arc::new(StorageAdmin {
             members: Arc::clone(&members),
             built_in: Arc::clone(&built_in),
+            storages: storages.clone(),
             data_dir: config.data_dir.clone(),
             deps,
         });

@@ -98,6 +98,18 @@ impl Entry {
     }
 }
 
+/// The outcome of [`Catalog::delete`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Deletion {
+    /// The backup is gone.
+    Deleted,
+    /// The catalog has no backup with that name.
+    NotFound,
+    /// The backup remains, because no other one is complete and readable.
+    Irreplaceable,
+}
+
 /// The backups in a storage, in the order in which they were taken.
 #[derive(Debug)]
 pub struct Catalog {
@@ -281,6 +293,28 @@ impl Catalog {
             self.entries.retain(|entry| entry.backup.name != name);
         }
         delete_leftovers(&self.storage, now).await
+    }
+
+    /// Deletes the backup `name`. If it is the newest complete one, the one that takes its place is first read to its
+    /// end.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the storage fails.
+    pub async fn delete(mut self, name: &str) -> Result<Deletion, StorageError> {
+        if !self.entries.iter().any(|entry| entry.backup.name == name) {
+            return Ok(Deletion::NotFound);
+        }
+
+        if self.latest().is_some_and(|entry| entry.backup.name == name) {
+            self.entries.retain(|entry| entry.backup.name != name);
+            if self.verify_latest().await?.is_none() {
+                return Ok(Deletion::Irreplaceable);
+            }
+        }
+
+        delete(&self.storage, name).await?;
+        Ok(Deletion::Deleted)
     }
 
     /// Reads those of the `earlier` backups again that had a problem, if their manifests and sizes show none.

@@ -7,6 +7,7 @@ use super::backup_schedule::{ScheduleArgs, schedule};
 use super::restore::{RestoreArgs, restore};
 use super::storage::AccessArgs;
 use crate::app::App;
+use crate::confirm::ConfirmArgs;
 use crate::flags::{self, OutputArgs};
 use crate::output::Format;
 use crate::output::progress::{Step, age, format_mib};
@@ -14,7 +15,7 @@ use crate::output::table::Table;
 use clap::{Args, Subcommand};
 use futures::StreamExt as _;
 use hanse_api::fleet::diagnostics::facts::InstallationFacts;
-use hanse_api::fleet::storage::BUILT_IN;
+use hanse_api::fleet::storage::{BUILT_IN, STORAGE_PATH, StorageChange, StorageStatus};
 use hanse_local::error::{Error, Result};
 use hanse_local::files;
 use hanse_server::backup::storage::open_offline;
@@ -46,6 +47,16 @@ pub(crate) enum BackupCommand {
         store_group: Option<String>,
         #[command(flatten)]
         output: OutputArgs,
+    },
+    /// Delete a scheduled backup, unless it is the only complete and readable one
+    Delete {
+        /// Name of the backup
+        name: String,
+        /// Use the backups of this regional store group
+        #[arg(long, value_name = "GROUP", value_parser = flags::parse_name)]
+        store_group: Option<String>,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
     /// Download a scheduled backup for `hanse backup restore` (needs no running server)
     Download {
@@ -118,6 +129,11 @@ pub(crate) async fn run(app: &App, command: &BackupCommand) -> Result<()> {
             None if source.access.is_set() => Err(no_bucket()),
             None => list_from_server(app, store_group.as_deref(), output.output).await,
         },
+        BackupCommand::Delete {
+            name,
+            store_group,
+            confirm,
+        } => delete(app, name, store_group.as_deref(), *confirm).await,
         BackupCommand::Download {
             file,
             name,
@@ -130,6 +146,26 @@ pub(crate) async fn run(app: &App, command: &BackupCommand) -> Result<()> {
             download(app, &storage, name.as_deref(), file, encryption).await
         }
     }
+}
+
+async fn delete(app: &App, name: &str, store_group: Option<&str>, confirm: ConfirmArgs) -> Result<()> {
+    let management = app.management()?;
+    let warning = format!("backup {name} is deleted for good, even if no other backup has one of its tenant clusters");
+    confirm.ask(app, &warning, "backup", name)?;
+
+    let change = StorageChange::DeleteBackup {
+        name: name.to_owned(),
+        store_group: store_group.map(str::to_owned),
+    };
+    let status: StorageStatus = management.call(STORAGE_PATH.to_owned(), &change).await?;
+
+    for server in status.servers.iter().filter(|server| server.usage.is_none()) {
+        app.output.note(&format!(
+            "warning: server {} does not respond; if it returns with a copy, delete the backup again",
+            server.name
+        ));
+    }
+    app.output.line(&format!("deleted backup {name}"))
 }
 
 async fn list_from_server(app: &App, store_group: Option<&str>, format: Format) -> Result<()> {

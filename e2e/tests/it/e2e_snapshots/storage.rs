@@ -10,6 +10,7 @@ use hanse_e2e::{Installation, REGIONS, wait_for_text};
 use hanse_storage::Credentials;
 use hanse_testkit::Run as _;
 use hanse_testkit::blocking::eventually;
+use serde_json::{Value, json};
 use std::fs;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,6 +85,16 @@ fn wrong_credentials_are_refused_and_a_lost_installation_is_restored_from_s3() -
         &machines,
         &format!("if grep -rq '{}' s1 s1.log; then exit 1; fi", S3Server::SECRET_KEY),
     )?;
+
+    let delete = |status: &Value| {
+        let name = status["latest"]["name"].as_str().unwrap_or_default();
+        format!("backup delete {name}")
+    };
+    machines.fails(&delete(&built_in), "--yes")?;
+    machines.run(&format!("{} --yes", delete(&built_in)))?;
+    machines.fails(&format!("{} --yes", delete(&status)), "the only complete")?;
+    let remaining = wait_for(&machines, "Completed", None)?;
+    assert_eq!(remaining["backups"], json!([status["latest"]]));
 
     check_download(&machines, &format!("--storage '{url}' --credentials-file good.env"))?;
     // The kit names the bucket, and has its credentials.

@@ -7,7 +7,7 @@ use hanse_api::fleet::diagnostics::facts::DiskSpace;
 use hanse_api::fleet::storage::{CopyCounts, ExternalStorage, StorageSettings};
 use hanse_base::clock::SystemClock;
 use hanse_net::http_client::{Guard, OutboundConfig};
-use hanse_storage::backups::{self, Catalog, Contents};
+use hanse_storage::backups::{self, Catalog, Contents, Deletion};
 use hanse_storage::built_in::{BuiltIn, MeasureDisk, Peers, Placement, Repair, Rule, UNUSED_GRACE};
 use hanse_storage::{Chunks, Peer, Storage, StorageDeps, StorageError, Storages};
 use std::collections::BTreeMap;
@@ -250,6 +250,37 @@ async fn series_is_thinned_out_so_that_the_next_backup_fits() -> Result<()> {
     // A backup that does not fit displaces none.
     assert_fails(storage.put("backups/big", content(4 << 20)).await, "may use only");
     assert_eq!(prune(&storage, 1).await?, remaining);
+    Ok(())
+}
+
+#[tokio::test]
+async fn any_backup_can_be_deleted_except_the_only_readable_one() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let network = Network::up(dir.path(), deps(1)).await;
+    let storage = network.storage("eu-1");
+    let mut names = Vec::new();
+    for number in 1..=3 {
+        names.push(add_backup(&storage, number, Contents::default()).await?.name);
+    }
+
+    // Only a read shows this damage.
+    let oldest = format!("backups/{}.age", names[0]);
+    for server in network.holders(&oldest) {
+        let path = dir.path().join(server).join(&oldest);
+        fs::write(&path, vec![0; fs::read(&path)?.len()])?;
+    }
+
+    for (index, expected) in [
+        (2, Deletion::Deleted),
+        (2, Deletion::NotFound),
+        (1, Deletion::Irreplaceable),
+        (0, Deletion::Deleted),
+    ] {
+        let catalog = Catalog::read(&storage).await?;
+        assert_eq!(catalog.delete(&names[index]).await?, expected, "{index}");
+    }
+    ensure!(network.holders(&oldest).is_empty());
+    assert_eq!(Catalog::read(&storage).await?.backups().len(), 1);
     Ok(())
 }
 

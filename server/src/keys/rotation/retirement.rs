@@ -150,7 +150,8 @@ impl KeyRotation {
         if count > 0 && !force {
             return reject(format!(
                 "{count} snapshot(s), backup(s) or object(s) still need the key {name} (see `hanse server keyring \
-                 get`); delete them or let them expire, or use --force to make them unreadable"
+                 get`); delete them (a backup with `hanse backup delete`) or let them expire, or use --force to make \
+                 them unreadable"
             ));
         }
         if seconds_left > 0 {
