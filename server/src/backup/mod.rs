@@ -12,6 +12,7 @@ pub(crate) mod missing_data;
 pub mod online;
 pub(crate) mod ownership;
 pub(crate) mod refill;
+mod residency;
 pub mod restore;
 pub(crate) mod scheduled;
 pub mod storage;

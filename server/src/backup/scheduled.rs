@@ -6,7 +6,7 @@
 
 use super::closed;
 use super::online::LiveBackups;
-use super::storage::bound_region;
+use super::residency::GroupTenants;
 use hanse_api::Timestamp;
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::backup_schedule::{BACKUP_SCHEDULE_NAME, BackupSchedule, BackupScheduleSpec};
@@ -379,21 +379,30 @@ impl ScheduledBackups {
         state.spec.ids = tenants.cloned().collect();
     }
 
+    /// Returns the tenants of the regional group of `series`. The installation has no region to keep any in.
+    async fn tenants_of(&self, series: &Series) -> Result<GroupTenants, ObjectError> {
+        if series.group == GroupId::MANAGEMENT {
+            return Ok(GroupTenants::default());
+        }
+        Box::pin(GroupTenants::read(&self.objects, series.group)).await
+    }
+
     async fn back_up(&self, schedule: &Schedule, series: &Series, catalog: &mut Catalog) -> Result<(), AttemptError> {
         let time = self.clock.wall();
         let uptime_seconds = hanse_controller::uptime::read(&self.objects).await?;
 
         // A tenant may leave or arrive between either read and the view of the engine.
-        let bound_before = bound_region(&self.objects, &series.name).await?;
+        let before = self.tenants_of(series).await?;
         let started = self.source.start_local(series.group).await?;
-        let bound_after = bound_region(&self.objects, &series.name).await?;
+        let after = self.tenants_of(series).await?;
+        let is_bound = !before.bound.is_empty() || !after.bound.is_empty();
 
         let key_spaces = BTreeSet::from_iter(started.inventory.closed);
         let missing = closed::tenants(&self.objects, &key_spaces).await?;
         let contents = Contents {
             tenants: started.inventory.complete,
             missing: missing.iter().map(|tenant| closed::full_name(tenant)).collect(),
-            region: bound_after.or(bound_before),
+            region: is_bound.then(|| series.region.clone()),
             revision: started.inventory.revision,
         };
 

@@ -11,7 +11,7 @@ mod settings;
 mod upkeep;
 
 pub(crate) use admin::{StorageAdmin, replace_settings};
-pub(crate) use rules::{bound_region, read as read_rules};
+pub(crate) use rules::read as read_rules;
 pub use settings::read_settings;
 
 use crate::config::ServerConfig;

@@ -1,7 +1,7 @@
 //! Decides when the built-in storage is repaired, and exports its metrics.
 
 use super::peers::Members;
-use super::rules::Bindings;
+use crate::backup::residency::Bindings;
 use hanse_api::fleet::storage::StorageUsage;
 use hanse_base::BoxError;
 use hanse_base::supervisor::error_chain;
