@@ -51,6 +51,10 @@ pub struct Backup {
     /// The first few tenant clusters whose data it lacks, as `project/name`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
+    /// True if it omits the tenant clusters that are bound to regions, so that it can have a copy in another region.
+    /// It accompanies the backup that follows it, and does not count for the schedule.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unbound_only: bool,
 }
 
 impl Backup {
@@ -64,10 +68,19 @@ impl Backup {
         if self.missing.is_empty() {
             return self.problem.clone();
         }
+
+        let cause = if self.unbound_only {
+            "are bound to regions"
+        } else {
+            "were waiting for a restore"
+        };
         let names = self.missing.join(", ");
-        Some(format!(
-            "it lacks tenant clusters that were waiting for a restore, such as {names}"
-        ))
+        Some(format!("it lacks tenant clusters that {cause}, such as {names}"))
+    }
+
+    /// Returns true if it is the readable result of a scheduled run, even an incomplete one.
+    const fn ends_run(&self) -> bool {
+        self.problem.is_none() && !self.unbound_only
     }
 }
 
@@ -167,9 +180,16 @@ impl BackupStatus {
         self.conditions.iter().find(|condition| !condition.is_true())
     }
 
-    /// Returns the newest readable backup, even if it is incomplete.
+    /// Returns the newest readable backup that counts for the schedule, even if it is incomplete.
     pub fn newest(&self) -> Option<&Backup> {
-        self.backups.iter().rfind(|backup| backup.problem.is_none())
+        self.backups.iter().rfind(|backup| backup.ends_run())
+    }
+
+    /// Returns true if the run that is due at `now` has stored its [`Backup::unbound_only`] file, and then failed.
+    pub fn has_begun_run(&self, schedule: &Schedule, now: Timestamp) -> bool {
+        let last = self.backups.iter().rfind(|backup| backup.problem.is_none());
+        let first_file = last.filter(|backup| backup.unbound_only);
+        first_file.is_some_and(|backup| schedule.due(backup.time, now).is_none())
     }
 
     /// Returns true if a scheduled time has passed since the newest backup, or if that lies in the future.
@@ -237,7 +257,7 @@ impl BackupStatus {
             self.verified_at = None;
         }
 
-        let newest = backups.iter().rfind(|backup| backup.problem.is_none());
+        let newest = backups.iter().rfind(|backup| backup.ends_run());
         let scheduled = newest.and_then(|newest| schedule.next_after(newest.time));
         self.next_time = scheduled.unwrap_or(self.next_time.min(now));
 
@@ -294,6 +314,7 @@ mod tests {
             size_bytes: 1,
             problem: None,
             missing: Vec::new(),
+            unbound_only: false,
         }
     }
 
@@ -357,6 +378,27 @@ mod tests {
             status.conclude(Err(Failure { reason, message }), minute(2));
             assert_eq!(status.is_due(minute(3)), expected, "{reason}");
         }
+    }
+
+    #[test]
+    fn file_of_the_unbound_tenants_neither_ends_a_run_nor_is_taken_twice() {
+        let hourly = Schedule::parse("0 * * * *", None).unwrap();
+        let unbound = Backup {
+            missing: vec!["default/bank".into()],
+            unbound_only: true,
+            ..backup(61)
+        };
+
+        let begun = observed(vec![backup(1), unbound.clone()], minute(62));
+        assert!(begun.is_due(minute(62)));
+        assert_eq!(begun.newest(), Some(&backup(1)));
+        assert!(begun.has_begun_run(&hourly, minute(119)));
+        assert!(!begun.has_begun_run(&hourly, minute(121)));
+
+        let ended = observed(vec![backup(1), unbound, backup(62)], minute(63));
+        assert!(!ended.is_due(minute(63)));
+        assert!(ended.failure().is_none());
+        assert!(!ended.has_begun_run(&hourly, minute(63)));
     }
 
     #[test]

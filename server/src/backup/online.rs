@@ -22,6 +22,7 @@ use hanse_state::backup::{self, BackupError, Header, Scope};
 use hanse_state::engine::{Reader, SharedEngine};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects};
 use hanse_state::{Access, KeySpace, Store, StoreError};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -86,7 +87,7 @@ impl LiveBackups {
             async move {
                 let started = backups
                     .ok_or(StoreError::Stopped)?
-                    .start(group, &scope, permit?)
+                    .start(group, &scope, None, permit?)
                     .await?;
                 Ok(started.stream)
             }
@@ -117,7 +118,7 @@ impl LiveBackups {
             }
 
             attempts += 1;
-            match self.start(group, &scope, Arc::clone(&permit)).await {
+            match self.start(group, &scope, None, Arc::clone(&permit)).await {
                 Err(StoreError::NotOwner(_)) if attempts < MAX_ATTEMPTS => self.clock.sleep(RETRY_DELAY).await,
                 started => return Ok(started?.stream),
             }
@@ -125,7 +126,12 @@ impl LiveBackups {
     }
 
     /// Starts a backup of a group that this server has a replica of. For the management group, it is a full backup.
-    pub(super) async fn start_local(&self, group: GroupId) -> Result<StartedBackup, StoreError> {
+    /// That of a regional group can be limited to the key spaces with the IDs in `only`.
+    pub(super) async fn start_local(
+        &self,
+        group: GroupId,
+        only: Option<&BTreeSet<String>>,
+    ) -> Result<StartedBackup, StoreError> {
         let scope = if group == GroupId::MANAGEMENT {
             BackupScope::Everything
         } else {
@@ -135,12 +141,12 @@ impl LiveBackups {
         self.node.management().linearize().await?;
 
         for _ in 1..MAX_ATTEMPTS {
-            match self.start(group, &scope, Arc::clone(&permit)).await {
+            match self.start(group, &scope, only, Arc::clone(&permit)).await {
                 Err(StoreError::NotOwner(_)) => self.clock.sleep(RETRY_DELAY).await,
                 started => return started,
             }
         }
-        self.start(group, &scope, permit).await
+        self.start(group, &scope, only, permit).await
     }
 
     async fn group_of(&self, tenant: &str) -> Result<GroupId, StoreError> {
@@ -185,6 +191,7 @@ impl LiveBackups {
         &self,
         group: GroupId,
         requested: &BackupScope,
+        only: Option<&BTreeSet<String>>,
         permit: Permit,
     ) -> Result<StartedBackup, StoreError> {
         // A key that is retired by now is in none of the data that is read below.
@@ -199,7 +206,10 @@ impl LiveBackups {
                 futures::future::try_join_all(waits).await?;
                 Scope::Groups(groups)
             }
-            BackupScope::Group(_) => Scope::Groups(vec![group]),
+            BackupScope::Group(_) => match only {
+                Some(ids) => Scope::Tenants(group, ids.clone()),
+                None => Scope::Groups(vec![group]),
+            },
             BackupScope::Tenant(id) => {
                 store.machine().check_open(&Access::tenant(id.as_str()))?;
                 Scope::Space(group, KeySpace::from_tenant(id)?)
@@ -286,10 +296,11 @@ fn everywhere(groups: &[StoreGroup]) -> Vec<GroupId> {
 /// Names the regional groups in `header`, and returns what a backup of `view` contains. Fails if a group or a key space
 /// is changing its place.
 fn check_complete(view: &dyn Reader, scope: &Scope, header: &mut Header) -> Result<Inventory, BackupError> {
-    let Scope::Groups(ids) = scope else {
+    if matches!(scope, Scope::Space(..)) {
         return Ok(Inventory::default());
-    };
+    }
 
+    let ids = scope.groups();
     let groups = ownership::store_groups(view)?;
     let mut regional = groups.iter().filter(|group| group.spec.is_regional());
     let is_current = if *ids == everywhere(&groups) {
@@ -301,10 +312,14 @@ fn check_complete(view: &dyn Reader, scope: &Scope, header: &mut Header) -> Resu
         own.is_some()
     };
 
-    if is_current && !ownership::is_in_transit(view, ids)? {
-        return copies::inventory(view, ids);
+    if !is_current || ownership::is_in_transit(view, ids)? {
+        return Err(StoreError::NotOwner(String::new()).into());
     }
-    Err(StoreError::NotOwner(String::new()).into())
+
+    let mut inventory = copies::inventory(view, ids)?;
+    inventory.complete.retain(|tenant| scope.includes(tenant));
+    inventory.closed.retain(|tenant| scope.includes(tenant));
+    Ok(inventory)
 }
 
 /// Runs `work` on a dedicated thread, because a snapshot borrows the engine and a slow client must not block the

@@ -228,6 +228,7 @@ mod tests {
                 size_bytes: 1,
                 problem: problem.map(str::to_owned),
                 missing: Vec::from_iter(missing.map(str::to_owned)),
+                unbound_only: false,
             });
             tenants.insert(name.to_owned(), Vec::from_iter(ids.split(' ').map(str::to_owned)));
         }

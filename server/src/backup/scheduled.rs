@@ -6,7 +6,7 @@
 
 use super::closed;
 use super::online::LiveBackups;
-use super::residency::GroupTenants;
+use super::residency::{Bindings, GroupTenants};
 use hanse_api::Timestamp;
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::backup_schedule::{BACKUP_SCHEDULE_NAME, BackupSchedule, BackupScheduleSpec};
@@ -21,6 +21,7 @@ use hanse_base::backoff::Backoff;
 use hanse_base::clock::SharedClock;
 use hanse_base::supervisor::error_chain;
 use hanse_consensus::{GroupId, Node};
+use hanse_gateway::BackupStream;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use hanse_state::pb::command::Ownership;
 use hanse_state::{Store as _, StoreError};
@@ -54,13 +55,15 @@ enum AttemptError {
     Objects(#[from] ObjectError),
     #[error(transparent)]
     Schedule(#[from] ScheduleError),
+    #[error("a project was bound to regions while it began; it is repeated")]
+    NewBinding,
 }
 
 impl From<AttemptError> for Failure {
     fn from(error: AttemptError) -> Self {
         let reason = match &error {
             AttemptError::Storage(error) => error.reason(),
-            AttemptError::Store(_) | AttemptError::Objects(_) => "Interrupted",
+            AttemptError::Store(_) | AttemptError::Objects(_) | AttemptError::NewBinding => "Interrupted",
             AttemptError::Schedule(_) => "InvalidSchedule",
         };
         let message = format!("the latest backup failed: {}", error_chain(&error));
@@ -167,6 +170,13 @@ struct Retry {
     failures: u32,
     /// Monotonic time of the next attempt.
     not_before: Duration,
+}
+
+/// A backup that has begun, and is not stored yet.
+struct StartedFile {
+    time: Timestamp,
+    contents: Contents,
+    stream: BackupStream,
 }
 
 /// This server's part in scheduled backups.
@@ -337,7 +347,10 @@ impl ScheduledBackups {
         }
 
         let stored = if self.is_due(series, state).await.map_err(AttemptError::from)? {
-            Box::pin(self.back_up(&schedule, series, &mut catalog)).await
+            // Only the built-in storage makes copies in other regions.
+            let is_copied = storage.url() == BUILT_IN;
+            let with_unbound = is_copied && !state.status.has_begun_run(&schedule, self.clock.wall());
+            Box::pin(self.back_up(&schedule, series, with_unbound, &mut catalog)).await
         } else {
             Ok(())
         };
@@ -387,13 +400,61 @@ impl ScheduledBackups {
         Box::pin(GroupTenants::read(&self.objects, series.group)).await
     }
 
-    async fn back_up(&self, schedule: &Schedule, series: &Series, catalog: &mut Catalog) -> Result<(), AttemptError> {
+    /// Stores the files of one run. The complete one is the last, so the run stays due until all are stored.
+    async fn back_up(
+        &self,
+        schedule: &Schedule,
+        series: &Series,
+        with_unbound: bool,
+        catalog: &mut Catalog,
+    ) -> Result<(), AttemptError> {
+        if with_unbound && let Some(file) = Box::pin(self.start_unbound(series)).await? {
+            Box::pin(self.store(schedule, file, catalog)).await?;
+        }
+
+        let file = Box::pin(self.start_complete(series)).await?;
+        Box::pin(self.store(schedule, file, catalog)).await
+    }
+
+    /// Starts a backup of only the unbound tenants, if they share their group with bound ones. Unlike the complete
+    /// backup, it may leave the region.
+    async fn start_unbound(&self, series: &Series) -> Result<Option<StartedFile>, AttemptError> {
+        let tenants = self.tenants_of(series).await?;
+        if tenants.bound.is_empty() || tenants.unbound.is_empty() {
+            return Ok(None);
+        }
+
+        // The list also keeps out staging key spaces, the regional registry, and tenants that arrive meanwhile.
         let time = self.clock.wall();
-        let uptime_seconds = hanse_controller::uptime::read(&self.objects).await?;
+        let ids = BTreeSet::from_iter(tenants.unbound.keys().cloned());
+        let started = self.source.start_local(series.group, Some(&ids)).await?;
+
+        let bindings = Box::pin(Bindings::read(&self.objects)).await?;
+        if tenants.unbound.values().any(|namespace| bindings.is_bound(namespace)) {
+            return Err(AttemptError::NewBinding);
+        }
+
+        let contents = Contents {
+            tenants: started.inventory.complete,
+            missing: tenants.bound,
+            unbound_only: true,
+            region: None,
+            revision: started.inventory.revision,
+        };
+        Ok(Some(StartedFile {
+            time,
+            contents,
+            stream: started.stream,
+        }))
+    }
+
+    /// Starts a backup of all tenants of `series`.
+    async fn start_complete(&self, series: &Series) -> Result<StartedFile, AttemptError> {
+        let time = self.clock.wall();
 
         // A tenant may leave or arrive between either read and the view of the engine.
         let before = self.tenants_of(series).await?;
-        let started = self.source.start_local(series.group).await?;
+        let started = self.source.start_local(series.group, None).await?;
         let after = self.tenants_of(series).await?;
         let is_bound = !before.bound.is_empty() || !after.bound.is_empty();
 
@@ -402,12 +463,21 @@ impl ScheduledBackups {
         let contents = Contents {
             tenants: started.inventory.complete,
             missing: missing.iter().map(|tenant| closed::full_name(tenant)).collect(),
+            unbound_only: false,
             region: is_bound.then(|| series.region.clone()),
             revision: started.inventory.revision,
         };
+        Ok(StartedFile {
+            time,
+            contents,
+            stream: started.stream,
+        })
+    }
 
+    async fn store(&self, schedule: &Schedule, file: StartedFile, catalog: &mut Catalog) -> Result<(), AttemptError> {
+        let uptime_seconds = hanse_controller::uptime::read(&self.objects).await?;
         let backup = catalog
-            .add(schedule, time, uptime_seconds, contents, started.stream)
+            .add(schedule, file.time, uptime_seconds, file.contents, file.stream)
             .await?;
         tracing::info!(
             name = backup.name,

@@ -9,6 +9,7 @@ use crate::keys::{self, GroupId, KeySpace};
 use crate::mvcc::record::{LeaseRecord, SpaceRecord};
 use crate::pb::backup::{Lease, Rows, Space as SpaceHead, frame::Frame};
 use bytes::Bytes;
+use std::collections::BTreeSet;
 
 /// Target size of the rows in one frame, in bytes. A frame ends with the row that reaches it.
 const CHUNK_SIZE: usize = 256 * 1024;
@@ -18,8 +19,29 @@ const CHUNK_SIZE: usize = 256 * 1024;
 pub enum Scope {
     /// The newest complete copy of each key space in these groups.
     Groups(Vec<GroupId>),
+    /// The key spaces of a group that have one of these tenant IDs, and no others.
+    Tenants(GroupId, BTreeSet<String>),
     /// One key space of a group.
     Space(GroupId, KeySpace),
+}
+
+impl Scope {
+    /// Returns the groups from which the data is read.
+    pub fn groups(&self) -> &[GroupId] {
+        match self {
+            Self::Groups(groups) => groups,
+            Self::Tenants(group, _) | Self::Space(group, _) => std::slice::from_ref(group),
+        }
+    }
+
+    /// Returns true if it includes the key space with the ID `tenant`, provided that one of its groups has that.
+    pub fn includes(&self, tenant: &str) -> bool {
+        match self {
+            Self::Groups(_) => true,
+            Self::Tenants(_, ids) => ids.contains(tenant),
+            Self::Space(_, space) => space.tenant() == tenant,
+        }
+    }
 }
 
 /// Callback that receives the next bytes of the file.
@@ -34,7 +56,7 @@ pub type Emit<'a> = dyn FnMut(Bytes) -> Result<(), BackupError> + 'a;
 pub fn take(view: &dyn Reader, header: Header, scope: &Scope, emit: &mut Emit<'_>) -> Result<(), BackupError> {
     let mut encoder = FrameEncoder::new();
     let tenant = match scope {
-        Scope::Groups(_) => String::new(),
+        Scope::Groups(_) | Scope::Tenants(..) => String::new(),
         Scope::Space(_, space) => space.tenant().to_owned(),
     };
     let header = Header {
@@ -45,12 +67,14 @@ pub fn take(view: &dyn Reader, header: Header, scope: &Scope, emit: &mut Emit<'_
     emit(encoder.frame(Frame::Header(header)))?;
 
     match scope {
-        Scope::Groups(groups) => {
+        Scope::Groups(_) | Scope::Tenants(..) => {
+            let groups = scope.groups();
             let newest = copies::newest(view, groups)?;
             for group in groups {
                 emit(encoder.frame(Frame::Group(group_head(view, *group)?)))?;
                 for (name, record) in list_spaces(view, *group)? {
-                    if matches!(newest.get(name.tenant()), Some(Some(copy)) if copy.group == *group) {
+                    let is_newest = matches!(newest.get(name.tenant()), Some(Some(copy)) if copy.group == *group);
+                    if is_newest && scope.includes(name.tenant()) {
                         write_space(view, *group, &name, &record, &mut encoder, emit)?;
                     }
                 }

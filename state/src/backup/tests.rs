@@ -255,6 +255,17 @@ fn single_space_backup_cannot_restore_an_installation() {
     assert!(rejected.to_string().contains("tenant a"), "{rejected}");
 }
 
+#[test]
+fn backup_of_some_tenants_has_no_other_key_space() {
+    let engine = populated_engine();
+    let ids = ["a".to_owned(), "elsewhere".to_owned()];
+    let file = backup(&engine, &Scope::Tenants(GroupId::TENANTS, ids.into()));
+
+    let part = verify(file.as_slice()).unwrap();
+    let whole = verify(full_backup(&engine).as_slice()).unwrap();
+    assert_eq!(part.spaces, whole.spaces[1..2]);
+}
+
 fn small_backup() -> Vec<u8> {
     let engine: SharedEngine = Arc::new(MemoryEngine::new());
     let machine = Machine::open(GroupId::TENANTS, Arc::clone(&engine)).unwrap();

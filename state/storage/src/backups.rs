@@ -31,6 +31,9 @@ pub struct Contents {
     pub tenants: Vec<String>,
     /// The tenant clusters whose data it lacks, as `project/name`.
     pub missing: Vec<String>,
+    /// See [`Backup::unbound_only`].
+    #[serde(default)]
+    pub unbound_only: bool,
     /// Region that it must never leave, because a project in it is bound to regions. Its name ends with that region.
     pub region: Option<String>,
     /// The store revision of its regional store group, or 0 in a backup of the installation.
@@ -65,6 +68,7 @@ impl Entry {
                 size_bytes: 0,
                 problem: None,
                 missing: Vec::new(),
+                unbound_only: false,
             },
             description: Description::default(),
             is_verified: false,
@@ -73,6 +77,7 @@ impl Entry {
             Ok((file, description)) => {
                 entry.backup.size_bytes = file.size_bytes;
                 entry.backup.missing.clone_from(&description.contents.missing);
+                entry.backup.unbound_only = description.contents.unbound_only;
                 entry.description = description;
             }
             Err(error) => {

@@ -240,6 +240,7 @@ fn print_table(app: &App, url: &str, backups: &[Backup]) -> Result<()> {
         let status = match backup.defect() {
             None => "Completed".to_owned(),
             Some(defect) if backup.problem.is_some() => format!("Unreadable: {defect}"),
+            Some(defect) if backup.unbound_only => format!("For other regions: {defect}"),
             Some(defect) => format!("Incomplete: {defect}"),
         };
 

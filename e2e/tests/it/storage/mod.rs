@@ -135,6 +135,26 @@ async fn incomplete_or_damaged_backup_replaces_nothing() -> Result<()> {
 }
 
 #[tokio::test]
+async fn retention_keeps_the_newest_file_of_the_unbound_tenants() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let storage = directory(dir.path());
+    let unbound = Contents {
+        missing: vec!["default/bank".to_owned()],
+        unbound_only: true,
+        ..Contents::default()
+    };
+
+    let mut all = Vec::new();
+    for number in 1..=4 {
+        all.push(add_backup(&storage, number, unbound.clone()).await?);
+        all.push(add_backup(&storage, number, Contents::default()).await?);
+    }
+    ensure!(all[6].unbound_only);
+    assert_eq!(prune(&storage, 4).await?, all[3..]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn backup_is_kept_if_the_one_that_would_replace_it_was_modified() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let storage = directory(dir.path());

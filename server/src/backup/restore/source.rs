@@ -230,6 +230,7 @@ mod tests {
                     _ => None,
                 },
                 missing: Vec::from_iter((state == "i").then(|| "shop/web".to_owned())),
+                unbound_only: false,
             }
         };
 
