@@ -4,8 +4,10 @@
 //! record of progress, so the next leader of the group continues where the previous one has stopped.
 
 use super::closed;
-use hanse_api::fleet::StoreGroup;
+use hanse_api::Timestamp;
 use hanse_api::fleet::repair_choice::{MAX_OFFERED_BACKUPS, OfferedBackup};
+use hanse_api::fleet::storage::BUILT_IN;
+use hanse_api::fleet::{StoreGroup, TenantStore};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_base::BoxError;
 use hanse_consensus::{GroupId, Node};
@@ -13,7 +15,7 @@ use hanse_snapshots::Importer;
 use hanse_state::objects::{ObjectError, Stored};
 use hanse_storage::backups::{self, Backup, Catalog};
 use hanse_storage::{Storage, StorageError, Storages};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of tenant clusters that are imported at once. Each import reads the whole file.
 const CONCURRENT_IMPORTS: usize = 4;
@@ -37,16 +39,38 @@ impl GroupBackups {
         Box::pin(Catalog::read(&storage)).await
     }
 
-    /// Returns the newest readable backups of the group `name`, which is in `region`.
-    pub(crate) async fn newest(&self, name: &str, region: &str) -> Result<Vec<OfferedBackup>, StorageError> {
+    /// Returns true if new backups of `region` are written to the built-in storage.
+    pub(crate) fn is_built_in(&self, region: &str) -> bool {
+        let storage = self.storages.regional_storage(region);
+        storage.is_ok_and(|storage| storage.url() == BUILT_IN)
+    }
+
+    /// Returns the newest readable backups of the group with this `id` and `name`, which is in `region`.
+    pub(crate) async fn newest(&self, id: GroupId, name: &str, region: &str) -> Result<Vec<OfferedBackup>, BoxError> {
         let catalog = self.catalog(name, region).await?;
-        let readable = catalog.backups().into_iter().rev().filter(is_readable);
-        let offered = readable.map(|backup| OfferedBackup {
-            revision: catalog.revision_of(&backup.name),
-            name: backup.name,
-            time: backup.time,
+        let tenants = Box::pin(self.tenants_in(id)).await?;
+
+        let all = catalog.backups();
+        let readable = all.iter().rev().filter(|backup| is_readable(backup));
+        let offered = readable.take(MAX_OFFERED_BACKUPS).map(|backup| {
+            let sources = find_sources(&all, &backup.name, |name| catalog.tenants_of(name));
+            offer(backup, catalog.revision_of(&backup.name), &sources, &tenants)
         });
-        Ok(offered.take(MAX_OFFERED_BACKUPS).collect())
+        Ok(offered.collect())
+    }
+
+    /// Returns the `project/name` of each tenant cluster that a repair of the group `id` has to restore, by its ID.
+    async fn tenants_in(&self, id: GroupId) -> Result<BTreeMap<String, String>, ObjectError> {
+        let objects = &self.importer.objects;
+        let is_here = |store: &TenantStore| store.spec.group_id() == id.0;
+        let stores = objects.api::<TenantStore>().local().select(is_here).await?;
+        let key_spaces = BTreeSet::from_iter(stores.into_iter().map(|store| store.object.spec.tenant));
+
+        let mut names = BTreeMap::new();
+        for tenant in closed::tenants(objects, &key_spaces).await? {
+            names.insert(tenant.metadata.uid.clone(), closed::full_name(&tenant));
+        }
+        Ok(names)
     }
 
     /// Reads the `backup` of `group` to its end. Returns its problem, if it has one.
@@ -98,6 +122,8 @@ pub(crate) struct Remaining {
 #[derive(Debug)]
 struct Source {
     backup: String,
+    /// Time at which that was taken.
+    time: Timestamp,
     /// The number of imports so far.
     attempts: u32,
 }
@@ -121,6 +147,7 @@ fn find_sources<'a>(
         for id in tenants_of(&backup.name) {
             sources.entry(id.clone()).or_insert_with(|| Source {
                 backup: backup.name.clone(),
+                time: backup.time,
                 attempts: 0,
             });
         }
@@ -129,6 +156,34 @@ fn find_sources<'a>(
         }
     }
     sources
+}
+
+/// Describes a repair from `backup`, which has these `sources`. `tenants` has the names of all that need one, by ID.
+fn offer(
+    backup: &Backup,
+    revision: i64,
+    sources: &BTreeMap<String, Source>,
+    tenants: &BTreeMap<String, String>,
+) -> OfferedBackup {
+    let mut offered = OfferedBackup {
+        name: backup.name.clone(),
+        time: backup.time,
+        revision,
+        ..OfferedBackup::default()
+    };
+
+    for (id, name) in tenants {
+        match sources.get(id) {
+            Some(source) if source.backup == backup.name => {}
+            Some(source) => {
+                let earliest = offered.earliest_time.unwrap_or(source.time);
+                offered.earliest_time = Some(earliest.min(source.time));
+                offered.from_earlier.push(name.clone());
+            }
+            None => offered.without_data.push(name.clone()),
+        }
+    }
+    offered
 }
 
 /// One leader's attempts to restore a group.
@@ -209,7 +264,6 @@ fn is_busy(tenant: &VirtualClusterInstance) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::Timestamp;
 
     #[test]
     fn each_tenant_comes_from_the_newest_backup_that_has_it() {
@@ -236,5 +290,11 @@ mod tests {
         let sources = find_sources(&all, "chosen", |name| tenants[name].as_slice());
         let found = Vec::from_iter(sources.iter().map(|(id, source)| (id.as_str(), source.backup.as_str())));
         assert_eq!(found, [("bank", "complete"), ("shop", "chosen")]);
+
+        let names = ["bank", "moved", "shop"].map(|id| (id.to_owned(), format!("a/{id}")));
+        let offered = offer(&all[3], 7, &sources, &BTreeMap::from(names));
+        assert_eq!(offered.from_earlier.to_string(), "a/bank");
+        assert_eq!(offered.earliest_time, Some(all[1].time));
+        assert_eq!(offered.without_data.to_string(), "a/moved");
     }
 }

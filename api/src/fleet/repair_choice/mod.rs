@@ -10,9 +10,12 @@ use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 /// Maximum number of backups in a [`RepairOffer`], and of damaged ones that a group remembers.
 pub const MAX_OFFERED_BACKUPS: usize = 16;
+/// Maximum number of names in a [`TenantList`].
+const MAX_LISTED_TENANTS: usize = 3;
 
 /// What one running server has of a store group.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -28,10 +31,13 @@ pub struct RepairOffer {
     pub generation: u32,
     /// Its replica, even if that is stopped.
     pub replica: Option<OfferedReplica>,
-    /// The newest complete backups in the storage of the group's region, as this server reads it.
+    /// The newest readable backups in the storage of the group's region, as this server reads it, newest first. They
+    /// may lack tenant clusters.
     pub backups: Vec<OfferedBackup>,
     /// Reason why it cannot read that storage.
     pub storage_problem: String,
+    /// The servers that do not respond, if their part of the built-in storage may have newer backups than those.
+    pub silent_holders: Vec<String>,
 }
 
 /// A server's replica.
@@ -56,7 +62,7 @@ pub struct OfferedReplica {
 
 /// A scheduled backup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub struct OfferedBackup {
     /// Its name.
     pub name: String,
@@ -64,6 +70,40 @@ pub struct OfferedBackup {
     pub time: Timestamp,
     /// Store revision of the group in it. A later generation has higher revisions.
     pub revision: i64,
+    /// The tenant clusters of the group that it lacks, and that an earlier backup has.
+    pub from_earlier: TenantList,
+    /// Time of the oldest backup that those need.
+    pub earliest_time: Option<Timestamp>,
+    /// The tenant clusters of the group that neither it nor a usable earlier backup has.
+    pub without_data: TenantList,
+}
+
+/// A number of tenant clusters, with the first few names.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TenantList {
+    count: usize,
+    names: Vec<String>,
+}
+
+impl TenantList {
+    /// Adds the tenant cluster `project/name`.
+    pub fn push(&mut self, name: String) {
+        self.count += 1;
+        if self.names.len() < MAX_LISTED_TENANTS {
+            self.names.push(name);
+        }
+    }
+}
+
+impl fmt::Display for TenantList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.names.join(", "))?;
+        match self.count.saturating_sub(self.names.len()) {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
 }
 
 /// The reason why a store group is not repaired, with the remedy.
@@ -138,7 +178,6 @@ pub fn plan(
     check_residency(group, &first.region, projects)?;
 
     let backup = newest_backup(group, &candidates);
-    let backup_time = backup.as_ref().map(|backup| backup.data.time);
     let backup_revision = backup.as_ref().map_or(0, |backup| backup.data.revision);
     let replica = replica.filter(|replica| replica.data.revision >= backup_revision);
     let holders = [replica.as_ref().map(|one| one.by), backup.as_ref().map(|one| one.by)];
@@ -164,10 +203,9 @@ pub fn plan(
     if plan.region != spec.region {
         plan.former_region.clone_from(&spec.region);
     }
-    describe_source(&mut plan, replica.as_ref(), backup_time);
-    if backup.is_none() {
-        plan.losses.extend(unread_backups(group, first));
-    }
+    describe_source(&mut plan, replica.as_ref(), backup.as_ref().map(|one| one.data));
+    let reader = backup.as_ref().map_or(first, |one| one.by);
+    plan.losses.extend(unread_backups(group, reader));
     plan.losses.extend(other_losses(group, offers));
     plan.code = code(group, &plan);
     Ok(plan)
@@ -284,7 +322,7 @@ fn newest_backup<'a>(group: &StoreGroup, candidates: &[&'a RepairOffer]) -> Opti
 fn describe_source(
     plan: &mut RepairPlan,
     replica: Option<&Offered<'_, OfferedReplica>>,
-    backup_time: Option<Timestamp>,
+    backup: Option<&OfferedBackup>,
 ) {
     let server = &plan.server;
     if let Some(replica) = replica {
@@ -293,19 +331,37 @@ fn describe_source(
         let time = time.unwrap_or_default();
         plan.source = format!("the replica on {server}, at revision {revision}{time}");
         plan.losses = vec![format!("the writes that {server} has not received")];
-    } else if let Some(time) = backup_time {
-        plan.source = format!("the backup {}", plan.backup);
-        plan.losses = vec![
-            format!("every write since {time}"),
-            "the data of deleted tenant clusters; after an undelete, they wait for `hanse backup restore`".to_owned(),
-        ];
+    } else if let Some(backup) = backup {
+        plan.source = format!("the backup {}", backup.name);
+        plan.losses = backup_losses(backup);
     } else {
-        "no data, because there is neither a replica nor a scheduled backup".clone_into(&mut plan.source);
+        "no data, because no server that responds has a replica or a usable backup".clone_into(&mut plan.source);
         plan.losses = vec!["all data of its tenant clusters, which then wait for `hanse backup restore`".to_owned()];
     }
 }
 
-/// Returns the loss of not knowing the backups, if `voter` cannot read them.
+/// Returns what is lost if `backup` is the source.
+fn backup_losses(backup: &OfferedBackup) -> Vec<String> {
+    let mut losses = vec![format!("every write since {}", backup.time)];
+    if let Some(time) = backup.earliest_time {
+        losses.push(format!(
+            "earlier writes, back to {time}, of the tenant clusters that come from older backups: {}",
+            backup.from_earlier
+        ));
+    }
+    if backup.without_data.count > 0 {
+        losses.push(format!(
+            "all data of the tenant clusters that no available backup has, which then wait for `hanse backup \
+             restore`: {}",
+            backup.without_data
+        ));
+    }
+
+    losses.push("the data of deleted tenant clusters; after an undelete, they wait for `hanse backup restore`".into());
+    losses
+}
+
+/// Returns the loss of not knowing all backups, if `voter` cannot read them or some of their servers are silent.
 fn unread_backups(group: &StoreGroup, voter: &RepairOffer) -> Option<String> {
     let home = &group.spec.region;
     if voter.region != *home {
@@ -315,9 +371,19 @@ fn unread_backups(group: &StoreGroup, voter: &RepairOffer) -> Option<String> {
     }
 
     let server = &voter.server;
-    let problem = Some(&voter.storage_problem).filter(|problem| !problem.is_empty())?;
+    let problem = &voter.storage_problem;
+    if !problem.is_empty() {
+        return Some(format!(
+            "any newer data in its backups, which {server} cannot read: {problem}"
+        ));
+    }
+
+    if voter.silent_holders.is_empty() {
+        return None;
+    }
     Some(format!(
-        "any newer data in its backups, which {server} cannot read: {problem}"
+        "any newer backup on a server that does not respond ({}); if it can be started, do that before the repair",
+        voter.silent_holders.join(", ")
     ))
 }
 

@@ -45,6 +45,7 @@ fn offer(text: &str) -> RepairOffer {
                 name: part.to_owned(),
                 time: second(&part[1..]),
                 revision: part[1..].parse().unwrap(),
+                ..OfferedBackup::default()
             });
         }
     }
@@ -202,4 +203,32 @@ fn code_covers_the_source_and_losses_name_what_is_unknown() {
         losses.contains("access denied") && losses.contains("on eu-1, eu-3, us-1,"),
         "{losses}"
     );
+}
+
+#[test]
+fn silent_servers_are_named_whether_or_not_a_backup_was_found() {
+    for servers in ["eu-4", "eu-4:b5", "eu-2:r7:b5"] {
+        let mut offers = offers(servers);
+        let losses = unbound(&group(), &offers, "").unwrap().losses.join("\n");
+        assert!(!losses.contains("does not respond"), "{losses}");
+
+        offers[0].silent_holders = vec!["eu-1".to_owned(), "ap-1".to_owned()];
+        let losses = unbound(&group(), &offers, "").unwrap().losses.join("\n");
+        assert!(losses.contains("does not respond (eu-1, ap-1)"), "{losses}");
+    }
+}
+
+#[test]
+fn losses_name_the_tenant_clusters_that_the_backup_lacks() {
+    let mut offers = offers("eu-4:b8");
+    let backup = &mut offers[0].backups[0];
+    backup.earliest_time = Some(second("5"));
+    backup.from_earlier.push("bank/old".to_owned());
+    for number in 1..=5 {
+        backup.without_data.push(format!("bank/{number}"));
+    }
+
+    let losses = unbound(&group(), &offers, "").unwrap().losses;
+    assert!(losses[1].ends_with("older backups: bank/old"), "{losses:?}");
+    assert!(losses[2].ends_with("bank/1, bank/2, bank/3 and 2 more"), "{losses:?}");
 }

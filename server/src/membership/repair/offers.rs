@@ -104,8 +104,14 @@ impl Offers {
         }
         let mut offers = futures::future::try_join_all(requests).await?;
 
-        let silent = members.iter().filter(|member| !member.online);
-        report_silent(group, silent.map(|member| member.name.as_str()), &mut offers);
+        // A listing omits the files of silent servers. Those are older than any in an external storage.
+        let silent = Vec::from_iter(members.iter().filter(|member| !member.online));
+        let is_built_in = self.backups.is_built_in(&subject.region);
+        for offer in &mut offers {
+            if is_built_in || offer.backups.is_empty() {
+                offer.silent_holders = silent.iter().map(|member| member.name.clone()).collect();
+            }
+        }
         Ok(offers)
     }
 
@@ -150,7 +156,7 @@ impl Offers {
             ..RepairOffer::default()
         };
 
-        let listing = Box::pin(self.backups.newest(&subject.name, &subject.region));
+        let listing = Box::pin(self.backups.newest(subject.id, &subject.name, &subject.region));
         match timeout(self.clock.as_ref(), STORAGE_TIMEOUT, listing).await {
             Ok(Ok(backups)) => offer.backups = backups,
             Ok(Err(error)) => offer.storage_problem = error.to_string(),
@@ -178,52 +184,9 @@ impl Offers {
     }
 }
 
-/// Records in `offers` that the `silent` servers may have backups, because a listing of the built-in storage omits
-/// their files. The plan already names the lost members of `group`.
-fn report_silent<'a>(group: &StoreGroup, silent: impl Iterator<Item = &'a str>, offers: &mut [RepairOffer]) {
-    let spec = &group.spec;
-    let is_member = |name: &str| spec.learner == name || spec.voters.iter().any(|voter| voter == name);
-    let names = Vec::from_iter(silent.filter(|name| !is_member(name))).join(", ");
-    if names.is_empty() {
-        return;
-    }
-
-    for offer in offers.iter_mut().filter(|offer| offer.storage_problem.is_empty()) {
-        offer.storage_problem =
-            format!("they may be on a server that does not respond ({names}); start it before the repair");
-    }
-}
-
 fn respond(encoded: Result<Vec<u8>, BoxError>) -> Response<Body> {
     match encoded {
         Ok(json) => Response::new(Body::new(Full::new(Bytes::from(json)))),
         Err(error) => Status::unavailable(error_chain(&*error)).into_http(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use hanse_api::fleet::repair_choice;
-    use serde_json::json;
-    use std::collections::BTreeMap;
-
-    #[test]
-    fn plan_without_a_backup_names_the_silent_servers_that_may_have_one() {
-        let spec = json!({ "region": "eu", "voters": ["eu-1"], "learner": "ap-1" });
-        let group = json!({ "spec": spec, "status": { "established": true } });
-        let group: StoreGroup = serde_json::from_value(group).unwrap();
-
-        for (silent, expected) in [("eu-1 ap-1", None), ("eu-1 ap-1 us-1", Some(true))] {
-            let mut offers = [RepairOffer {
-                region: "eu".to_owned(),
-                ..RepairOffer::default()
-            }];
-            report_silent(&group, silent.split(' '), &mut offers);
-
-            let plan = repair_choice::plan(&group, &offers, "", &BTreeMap::new()).unwrap();
-            let loss = plan.losses.iter().find(|loss| loss.contains("does not respond"));
-            assert_eq!(loss.map(|loss| loss.contains("(us-1)")), expected, "{silent}");
-        }
     }
 }
