@@ -367,16 +367,25 @@ async fn group_is_repaired_from_its_learner_and_stays_in_its_region() -> Result<
     site.finish()
 }
 
+/// Creates bank in eu-local while backups are off, so that the first one follows all writes.
+fn create_unscheduled_bank(site: &Installation) -> Result<()> {
+    step(site, "backup schedule --off")?;
+    step(site, "store-group create eu-local --region eu")?;
+    create_bank(site)?;
+    write(site, BANK, "backed-up").map(drop)
+}
+
+/// Sets a schedule that takes only one backup during the test, and waits for that of eu-local.
+fn take_first_backup(site: &Installation) -> Result<()> {
+    site.hanse(&["backup", "schedule", LEAP_DAY])?;
+    wait_for_text("Completed", || site.hanse("backup list --store-group eu-local"))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_without_a_replica_is_repaired_from_its_scheduled_backup() -> Result<()> {
     let site = Installation::up()?;
-    // The first backup must follow the write.
-    step(&site, "backup schedule --off")?;
-    step(&site, "store-group create eu-local --region eu")?;
-    create_bank(&site)?;
-    write(&site, BANK, "backed-up")?;
-    site.hanse(&["backup", "schedule", LEAP_DAY])?;
-    wait_for_text("Completed", || site.hanse("backup list --store-group eu-local"))?;
+    create_unscheduled_bank(&site)?;
+    take_first_backup(&site)?;
 
     // The only replica moves to a server that the installation does not depend on.
     let server = join_eu(&site, "eu-2", 4)?;
@@ -393,40 +402,107 @@ async fn group_without_a_replica_is_repaired_from_its_scheduled_backup() -> Resu
     site.finish()
 }
 
-#[test]
-fn lost_region_is_replaced_around_the_join_of_a_server_with_the_same_address() -> Result<()> {
-    let site = Installation::up()?;
-    // The first backup must follow the write.
-    step(&site, "backup schedule --off")?;
-    step(&site, "store-group create eu-local --region eu")?;
-    create_bank(&site)?;
-    write(&site, BANK, "backed-up")?;
-    site.hanse(&["backup", "schedule", LEAP_DAY])?;
-    site.wait_for("(hanse doctor || true) | grep 'backups .*store group eu-local .*Passed'")?;
-    ensure!(step(&site, "region replace eu")?.contains("nothing to do"));
-
-    step(&site, "kill eu")?;
-    wait_for_group(&site, "no contact", |status| status["cutOffSince"].is_string())?;
+/// Loses eu, replaces what needs no server there, and joins eu-2 at the address of the lost one.
+fn lose_eu_and_join(site: &Installation) -> Result<JoiningServer> {
+    step(site, "kill eu")?;
+    wait_for_group(site, "no contact", |status| status["cutOffSince"].is_string())?;
     site.wait_for("(hanse doctor || true) | grep 'agents .*hanse region replace eu'")?;
-    let output = step(&site, "region replace eu --yes")?;
+    let output = step(site, "region replace eu --yes")?;
     ensure!(
         output.contains("server join") && output.contains("eu-local waits"),
         "{output}"
     );
-    wait_for_voters(&site, &["ap-1", "us-1"])?;
+    wait_for_voters(site, &["ap-1", "us-1"])?;
 
-    let mut server = JoiningServer::new(&site, "eu-2", 1, "eu-2");
-    let token = server.token(&site, "eu")?;
-    server.join_through(&site, &site.url(), &token)?;
-    server.start(&site)?;
-    wait_for_voters(&site, &["ap-1", "eu-2", "us-1"])?;
+    let mut server = JoiningServer::new(site, "eu-2", 1, "eu-2");
+    let token = server.token(site, "eu")?;
+    server.join_through(site, &site.url(), &token)?;
+    server.start(site)?;
+    wait_for_voters(site, &["ap-1", "eu-2", "us-1"])?;
+    Ok(server)
+}
 
+#[test]
+fn lost_region_is_replaced_around_the_join_of_a_server_with_the_same_address() -> Result<()> {
+    let site = Installation::up()?;
+    create_unscheduled_bank(&site)?;
+    take_first_backup(&site)?;
+    site.wait_for("(hanse doctor || true) | grep 'backups .*store group eu-local .*Passed'")?;
+    ensure!(step(&site, "region replace eu")?.contains("nothing to do"));
+
+    let server = lose_eu_and_join(&site)?;
     step(&site, "region replace eu --yes")?;
     wait_for_group(&site, "the data of its backup", |status| {
         let repair = &status["repair"];
         status["leader"] == "eu-2" && repair["plan"]["backup"].is_string() && repair["message"].is_null()
     })?;
     ensure!(step(&site, "region replace eu")?.contains("nothing to do"));
+
+    drop(server);
+    site.finish()
+}
+
+/// Decrypts every backup of eu-local that is outside eu, and checks that they have the neighbour and not bank.
+fn check_backups_outside_eu(site: &Installation) -> Result<()> {
+    site.run("mkdir outside")?;
+    for region in ["us", "ap"] {
+        let source = format!("--store-group eu-local --config h/regions/{region}/server.toml");
+        let folder = format!("h/regions/{region}/server/storage/store-groups/eu-local");
+        let files = site.run(&format!("if [ -d {folder} ]; then ls {folder}; fi"))?;
+        for name in files.lines().filter_map(|file| file.strip_suffix(".age")) {
+            let download = format!("backup download outside/{region}-{name} --name {name} --no-encrypt {source}");
+            step(site, &download)?;
+        }
+    }
+
+    ensure!(
+        !search(site, GLOBAL, "outside")?.is_empty(),
+        "no copy has the neighbour"
+    );
+    let files = search(site, REGIONAL, "outside")?;
+    ensure!(files.is_empty(), "bank has left its region: {files}");
+    Ok(())
+}
+
+#[test]
+fn neighbour_of_a_bound_project_survives_the_loss_of_their_region() -> Result<()> {
+    let site = Installation::up()?;
+    create_unscheduled_bank(&site)?;
+    step(&site, "project update default --residency eu")?;
+    step(&site, "project create open --require-template=false")?;
+    step(
+        &site,
+        "create web --project open --region eu --store regional --simulated-nodes 0",
+    )?;
+    step(&site, "connect open/web")?;
+    mark(&site, "hanse_web_open", GLOBAL)?;
+
+    take_first_backup(&site)?;
+    let status = site.json("backup list --store-group eu-local")?;
+    ensure!(status["conditions"][0]["reason"] == "Completed", "{status}");
+    ensure!(status["backups"].as_array().map(Vec::len) == Some(2), "{status}");
+    check_backups_outside_eu(&site)?;
+
+    let server = lose_eu_and_join(&site)?;
+    wait_for_text("`hanse backup restore`: default/bank", || {
+        site.run("hanse region replace eu --dry-run 2>&1")
+    })?;
+    step(&site, "region replace eu --yes")?;
+    wait_for_group(&site, "the data of all but bank", |status| {
+        let message = status["repair"]["message"].as_str().unwrap_or_default();
+        status["leader"] == "eu-2" && message.starts_with("1 tenant cluster(s) have no data")
+    })?;
+
+    // The region has no host yet, so only a backup shows the data.
+    step(
+        &site,
+        "backup create web.backup --tenant web --project open --no-encrypt",
+    )?;
+    ensure!(!search(&site, GLOBAL, "web.backup")?.is_empty());
+    for dir in ["h/regions/us", "h/regions/ap", "eu-2"] {
+        let files = search(&site, REGIONAL, dir)?;
+        ensure!(files.is_empty(), "{files}");
+    }
 
     drop(server);
     site.finish()
