@@ -2,12 +2,14 @@
 //! (docs/design/failover.md#what-a-tenant-cluster-survives).
 //!
 //! A tenant cluster needs its store group, a host and the management group. [`assess`] returns the lowest level of the
-//! three. Where a fact is missing, it assumes the worse case.
+//! three. Where a fact is missing, it assumes the worse case. [`Exposure`] adds what learners and backups keep.
 
+mod exposure;
 mod fleet;
 #[cfg(test)]
 mod tests;
 
+pub use exposure::Exposure;
 pub use fleet::{Fleet, Host, Voter};
 
 use super::placement::{Candidate, Rules, is_failover_suspended};

@@ -140,6 +140,33 @@ async fn member_sees_the_level_and_the_newest_usable_copy() {
     assert_eq!(survival(&bob).await["lastBackup"], day(3));
 }
 
+/// Records a scheduled backup that has `demo`, and is kept on the server `holder`.
+async fn back_up(fixture: &Fixture, holder: &str) {
+    let name = format!("on-{holder}");
+    fixture
+        .put(&BACKUP_STATES, "", &name, json!({ "ids": ["uid-demo"] }))
+        .await;
+
+    let region = &holder[..2];
+    let latest = json!({ "name": name, "time": "2026-01-01T00:00:00Z", "sizeBytes": 1 });
+    let status = json!({ "latest": latest, "location": { "servers": { holder: region } } });
+    edit(fixture, &BACKUP_STATES, &name, |it| it["status"] = status.clone()).await;
+}
+
+#[tokio::test]
+async fn regional_tenant_says_whether_a_backup_outlasts_its_region() {
+    let fixture = start_in("local").await;
+    for (holder, expected) in [
+        ("eu-2", "No replica or scheduled backup"),
+        ("us-9", "No replica or scheduled backup"),
+        ("us-1", "from a backup elsewhere"),
+    ] {
+        back_up(&fixture, holder).await;
+        let caveats = survival(&fixture.bob()).await["caveats"].to_string();
+        assert!(caveats.contains(expected), "{holder}: {caveats}");
+    }
+}
+
 #[tokio::test]
 async fn only_a_move_that_lowers_the_level_needs_a_confirmation() {
     let path = format!("{TENANTS}/demo/move");

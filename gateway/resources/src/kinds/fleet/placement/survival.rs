@@ -7,7 +7,8 @@ use crate::context::Context;
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::fleet::backup_status::{BackupLocation, BackupState};
-use hanse_api::fleet::survival::{Failover, Fleet, Scenario, assess};
+use hanse_api::fleet::store_group::{StoreGroupMember, live_status};
+use hanse_api::fleet::survival::{Exposure, Failover, Fleet, Scenario, assess};
 use hanse_api::fleet::{PlacementPolicy, Region, Server, StoreGroup, Survival, SurvivalLevel};
 use hanse_api::kinds::BACKUP_STATES;
 use hanse_api::meta::{Object, ObjectMeta};
@@ -15,6 +16,7 @@ use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::services::Snapshot;
 use hanse_api::services::snapshot::SnapshotPhase;
 use hanse_api::status::ApiResult;
+use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::loss::{ANNOTATION_CONFIRM, Confirmation, FIELD_CONFIRM, protection_line};
 use hanse_api::tenants::virtual_cluster_instance::{definition, template_name};
 use hanse_api::tenants::{VirtualClusterInstance, instance_metadata};
@@ -35,6 +37,8 @@ struct Survey {
     inventory: Inventory,
     servers: Vec<Server>,
     groups: Vec<StoreGroup>,
+    /// Members of each store group, by its name.
+    members: BTreeMap<String, Vec<StoreGroupMember>>,
     fleet: Fleet,
 }
 
@@ -49,8 +53,11 @@ impl Survey {
 
         let loads = context.host_loads.get().map(|read| read()).unwrap_or_default();
         let fleet = Fleet::new(&servers, &groups, &regions, inventory.hosts(&loads));
+        let members_of = |group: &StoreGroup| (group.name().to_owned(), live_status(group, &servers).members);
+        let members = groups.iter().map(members_of).collect();
         Ok(Box::new(Self {
             inventory,
+            members,
             servers,
             groups,
             fleet,
@@ -67,6 +74,24 @@ impl Survey {
         let scenario = Scenario::new(self.fleet.clone());
         let outlook = |tenant| scenario.outlook(tenant, &self.inventory.failover(project, tenant));
         outlook(before).lowering(&outlook(after))
+    }
+
+    /// Returns the exposure of `tenant` to the loss of a region, if its store group has its objects.
+    fn exposure(
+        &self,
+        project: Option<&Project>,
+        tenant: &VirtualClusterInstance,
+        backups: &[ScheduledBackup],
+    ) -> Option<Exposure> {
+        let status = &tenant.status;
+        if is_external(tenant) || status.has_state_in_cluster() || !status.store.restore_command.is_empty() {
+            return None;
+        }
+
+        let own = backups.iter().filter(|it| it.tenants.contains(&tenant.metadata.uid));
+        let locations = Vec::from_iter(own.map(|backup| &backup.location));
+        let members = self.members.get(&status.store.group)?;
+        Exposure::new(members, &locations, &project?.spec.residency)
     }
 }
 
@@ -119,15 +144,17 @@ pub(crate) async fn add_status(context: &Context, tenants: &mut [Value]) {
 /// Returns what those of `tenants` that can be decoded survive, by their UID.
 async fn statuses(context: &Context, tenants: &[Value]) -> ApiResult<BTreeMap<String, Survival>> {
     let survey = Survey::read(context).await?;
-    let mut backups = scheduled_backups(context, &survey.servers).await?;
+    let backups = scheduled_backups(context, &survey.servers).await?;
 
     let mut namespaces = BTreeSet::new();
     for tenant in tenants {
         namespaces.insert(object::meta_str(tenant, "namespace"));
     }
+
+    let mut snapshots = SnapshotTimes::new();
     let mut projects = Projects::new();
     for namespace in namespaces {
-        add_snapshots(context, namespace, &survey.servers, &mut backups).await?;
+        add_snapshots(context, namespace, &survey.servers, &mut snapshots).await?;
         if let Some(project) = project_of(context, namespace).await? {
             projects.insert(namespace.to_owned(), *project);
         }
@@ -138,47 +165,62 @@ async fn statuses(context: &Context, tenants: &[Value]) -> ApiResult<BTreeMap<St
         let Ok(tenant) = hanse_api::json::decode::<VirtualClusterInstance>(tenant) else {
             continue;
         };
-        let failover = survey.inventory.failover(projects.get(tenant.namespace()), &tenant);
-        let survival = Survival {
-            last_backup: backups.get(&tenant.metadata.uid).copied(),
-            ..assess(&survey.fleet, &tenant, &failover)
-        };
+        let project = projects.get(tenant.namespace());
+        let failover = survey.inventory.failover(project, &tenant);
+        let mut survival = assess(&survey.fleet, &tenant, &failover);
+
+        let uid = &tenant.metadata.uid;
+        let own = backups.iter().filter(|backup| backup.tenants.contains(uid));
+        survival.last_backup = own.map(|backup| backup.time).chain(snapshots.get(uid).copied()).max();
+
+        if let Some(exposure) = survey.exposure(project, &tenant, &backups) {
+            survival.caveats.push(exposure.to_string());
+        }
         statuses.insert(tenant.metadata.uid, survival);
     }
     Ok(statuses)
 }
 
-/// The time of the newest copy of each tenant cluster, by its UID.
-type BackupTimes = BTreeMap<String, Timestamp>;
+/// The time of the newest snapshot of each tenant cluster, by its UID.
+type SnapshotTimes = BTreeMap<String, Timestamp>;
 
-fn record(times: &mut BackupTimes, uid: String, time: Timestamp) {
+fn record(times: &mut SnapshotTimes, uid: String, time: Timestamp) {
     let newest = times.entry(uid).or_insert(time);
     *newest = time.max(*newest);
 }
 
-/// Returns the tenant clusters that are in the newest complete backup of any series, if that can be read.
-async fn scheduled_backups(context: &Context, servers: &[Server]) -> ApiResult<BackupTimes> {
-    let states = context.backend.objects.api_of::<BackupState>(&BACKUP_STATES).local();
-    let mut times = BackupTimes::new();
-    for state in states.select(|_| true).await? {
-        let BackupState { spec, status, .. } = state.object;
-        let Some(latest) = status.latest else { continue };
-        if !status.location.is_some_and(|location| is_available(&location, servers)) {
-            continue;
-        }
-
-        for uid in spec.ids {
-            record(&mut times, uid, latest.time);
-        }
-    }
-    Ok(times)
+/// The newest complete backup of a series.
+struct ScheduledBackup {
+    time: Timestamp,
+    /// Its external storage, or the servers that have it and are online.
+    location: BackupLocation,
+    /// UIDs of the tenant clusters in it.
+    tenants: BTreeSet<String>,
 }
 
-/// Returns true if a backup is in an external storage, or on a server that is online. The status of a group that is
-/// lost has no leader to update it.
-fn is_available(location: &BackupLocation, servers: &[Server]) -> bool {
-    let has_copy = |server: &Server| server.status.online && location.servers.contains_key(server.name());
-    location.is_external() || servers.iter().any(has_copy)
+/// Returns the newest complete backup of each series, if that can be read.
+async fn scheduled_backups(context: &Context, servers: &[Server]) -> ApiResult<Vec<ScheduledBackup>> {
+    let states = context.backend.objects.api_of::<BackupState>(&BACKUP_STATES).local();
+    let is_online = |name: &str| servers.iter().any(|it| it.status.online && it.name() == name);
+
+    let mut backups = Vec::new();
+    for state in states.select(|_| true).await? {
+        let BackupState { spec, status, .. } = state.object;
+        let (Some(latest), Some(mut location)) = (status.latest, status.location) else {
+            continue;
+        };
+
+        // The status of a group that is lost has no leader to update it.
+        location.servers.retain(|name, _| is_online(name));
+        if location.is_external() || !location.servers.is_empty() {
+            backups.push(ScheduledBackup {
+                time: latest.time,
+                location,
+                tenants: spec.ids.into_iter().collect(),
+            });
+        }
+    }
+    Ok(backups)
 }
 
 /// Adds the snapshots in `namespace` that can be restored. One whose file is in a region needs a server there.
@@ -186,7 +228,7 @@ async fn add_snapshots(
     context: &Context,
     namespace: &str,
     servers: &[Server],
-    times: &mut BackupTimes,
+    times: &mut SnapshotTimes,
 ) -> ApiResult<()> {
     let has_server = |region: &str| servers.iter().any(|it| it.status.online && it.spec.region == region);
     let keep_none = |snapshot: &Snapshot| {
