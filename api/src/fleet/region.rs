@@ -74,6 +74,9 @@ pub struct DrainPlan {
     /// Reason why a drain would be rejected, with the remedy. Empty if it would be accepted.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub refusal: String,
+    /// How a drain would lower what tenant clusters survive. Empty once it has begun.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lowers: Vec<String>,
     /// Raft groups whose leader is in the region, apart from its regional store groups.
     pub leaders: Vec<String>,
     /// Coordinator leases that the region's servers hold.

@@ -166,7 +166,7 @@ impl<'a> Execution<'a> {
                 self.hanse(&["move", tenants::MAIN, "--project", tenant.project(), "--to", cluster])
                     .await
             }
-            Action::Drain(region) => self.hanse(&["region", "drain", region]).await,
+            Action::Drain(region) => self.hanse(&["region", "drain", region, "--yes"]).await,
             Action::Wait | Action::Fault(_) | Action::Migrate(..) => Ok(()),
         }
     }

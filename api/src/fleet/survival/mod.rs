@@ -252,6 +252,33 @@ fn obstacle(
     (free < displaced.max(1)).then(|| format!("{no_host} is sure to have capacity for it"))
 }
 
+/// Returns `tenant` on the host to which a drain of `region` could move it, or `None` if it stays. `failover` must
+/// exclude that region.
+pub fn after_drain(
+    fleet: &Fleet,
+    tenant: &VirtualClusterInstance,
+    failover: &Failover,
+    region: &str,
+) -> Option<VirtualClusterInstance> {
+    let Failover::To(names) = failover else {
+        return None;
+    };
+    let current = fleet
+        .hosts
+        .iter()
+        .find(|host| host.name == tenant.status.placement.cluster)?;
+    if current.region != region {
+        return None;
+    }
+
+    let suitable = fleet.hosts.iter().filter(|host| names.contains(&host.name));
+    let next = suitable.max_by_key(|host| host.is_up)?;
+
+    let mut moved = tenant.clone();
+    moved.status.placement.cluster.clone_from(&next.name);
+    Some(moved)
+}
+
 /// A fleet as it is, and as it is once everything is up. An outage must not hide that a change lowers a level for good.
 #[derive(Clone, Debug)]
 pub struct Scenario {

@@ -721,7 +721,13 @@ async fn take_claim_name(step: Step) -> Result<()> {
 /// Drains or undrains a region.
 async fn drain(step: Step) -> Result<()> {
     let path = format!("{HANSE}/regions/{}", step.choose(&HOSTS[..REGIONS]));
-    let patch = json!({ "spec": { "drain": step.flag() } });
+    let mut patch = json!({ "spec": { "drain": step.flag() } });
+    let response = step.operator().patch(&path, &patch).await;
+    let Some(code) = response.confirmation_code() else {
+        return response.ok().map(drop);
+    };
+
+    patch["metadata"]["annotations"][ANNOTATION_CONFIRM] = json!(code);
     step.operator().patch(&path, &patch).await.ok().map(drop)
 }
 

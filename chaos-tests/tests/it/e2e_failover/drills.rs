@@ -50,7 +50,7 @@ fn check_drain(installation: &Installation, context: &str) -> Result<()> {
         "the dry run drained the region"
     );
 
-    installation.hanse("region drain us")?;
+    installation.hanse("region drain us --yes")?;
     ensure!(host(installation)? != "us", "the tenant has not moved");
     // The two built-in groups, and that of each region.
     for group in 0..5 {

@@ -4,7 +4,7 @@ use super::replace::{ReplaceArgs, replace};
 use crate::app::App;
 use crate::client::management::path;
 use crate::client::{ManagementClient, Served};
-use crate::confirm::ConfirmArgs;
+use crate::confirm::{ConfirmArgs, with_losses};
 use crate::duration::parse_grace_period;
 use crate::flags::{OutputArgs, TimeoutArgs};
 use crate::objects;
@@ -19,6 +19,7 @@ use hanse_api::fleet::region::{DrainPlan, MAX_AUTONOMY_SECONDS, PlannedMove};
 use hanse_api::fleet::{HostChangeReason, MemberRole, RaftGroupName, Region, Server};
 use hanse_api::kinds::REGIONS;
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_local::error::{Error, ErrorClass, Result};
 
@@ -61,7 +62,7 @@ pub(crate) enum RegionCommand {
     /// Move Raft leaders, coordinators and tenant clusters out of a region, and place nothing new there
     ///
     /// The region's servers keep voting and serving requests. The drain is refused if the other regions would have no
-    /// quorum without them.
+    /// quorum without them. It asks first if it lowers what tenant clusters survive.
     Drain(DrainArgs),
     /// Let a drained region take leaders, coordinators and tenant clusters again; those that requested it return
     Undrain {
@@ -110,6 +111,8 @@ pub(crate) struct DrainArgs {
     no_wait: bool,
     #[command(flatten)]
     timeout: TimeoutArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Runs a subcommand of `region`.
@@ -142,7 +145,7 @@ pub(crate) async fn region(app: &App, command: &RegionCommand) -> Result<()> {
                 return app.output.line(&format!("{region} would be undrained (dry run)"));
             }
 
-            set_drain(&management, region, false).await?;
+            set_drain(&management, region, false, String::new()).await?;
             app.output
                 .note("tenant clusters that requested this region return, unless their policy turns failback off");
             app.output.line(&format!("{region} undrained"))
@@ -199,8 +202,12 @@ pub(crate) fn state(
     state.to_owned()
 }
 
-async fn set_drain(management: &ManagementClient, name: &str, drain: bool) -> Result<()> {
-    let edit = |region: &mut Region| region.spec.drain = drain;
+/// Begins or ends a drain. `code` confirms that it lowers what tenant clusters survive, or is empty.
+async fn set_drain(management: &ManagementClient, name: &str, drain: bool, code: String) -> Result<()> {
+    let edit = |region: &mut Region| {
+        region.spec.drain = drain;
+        objects::annotate(&mut region.metadata, ANNOTATION_CONFIRM, &code);
+    };
     management.api().update_with(name, edit).await
 }
 
@@ -245,12 +252,17 @@ async fn drain(app: &App, management: &ManagementClient, args: &DrainArgs) -> Re
         if !app.output.print_document(args.output.unwrap_or_default(), &plan)? {
             app.output.print(&table(&plan).render(app.output.out))?;
         }
+        if !plan.lowers.is_empty() {
+            let heading = format!("region {name} can lose:");
+            app.output.note(&with_losses(&heading, &plan.lowers));
+        }
         app.output.note("dry run: nothing was changed");
         return check_unblocked(&plan, name);
     }
 
     if !was_drained {
-        set_drain(management, name, true).await?;
+        let request = |code| set_drain(management, name, true, code);
+        args.confirm.send(app, "region", name, request).await?;
     }
     if args.no_wait {
         return app.output.line(&format!("{name} is being drained"));

@@ -195,7 +195,7 @@ fn every_dashboard_and_alert_query_has_data_and_counts_once() -> Result<()> {
     hanse("sleep train --yes")?;
     let holder = expect(&format!("hanse_build_info and on (instance) {FLEET_LEASE}"))?;
     hanse(&format!(
-        "region drain {}",
+        "region drain {} --yes",
         text(&holder["name"]).trim_end_matches("-1")
     ))?;
     let former = format!("{{instance={}}}", holder["instance"]);

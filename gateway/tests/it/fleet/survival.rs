@@ -216,6 +216,27 @@ async fn end_of_failover_is_confirmed_for_a_tenant_a_project_and_a_policy() {
 }
 
 #[tokio::test]
+async fn only_a_drain_that_leaves_no_spare_host_is_confirmed() {
+    let fixture = start_in("tenants").await;
+    let admin = fixture.admin();
+    let text = "default/demo: what it survives falls from the loss of a region to nothing";
+
+    // `demo` runs in eu, and may fail over only to us.
+    for (region, is_lowered) in [("eu", true), ("us", true), ("ap", false)] {
+        let path = format!("{HANSE}/regions/{region}");
+        let plan = admin.get(&format!("{path}/drainplan")).await.ok();
+        assert_eq!(plan["lowers"].to_string().contains(text), is_lowered, "{plan}");
+
+        if is_lowered {
+            confirm(&admin, &path, json!({ "drain": true }), text).await;
+        } else {
+            admin.merge(&path, &json!({ "spec": { "drain": true } })).await.ok();
+        }
+        admin.merge(&path, &json!({ "spec": { "drain": false } })).await.ok();
+    }
+}
+
+#[tokio::test]
 async fn fewer_voters_are_confirmed() {
     let fixture = start_in("local").await;
     let path = format!("{HANSE}/storegroups/local");

@@ -62,7 +62,7 @@ impl TypedKind for Regions {
             let until = authz.context.backend.clock.wall().plus(MAX_COMMIT_DELAY + autonomy);
             new.status.earlier_autonomy_until = old.status.earlier_autonomy_until.max(Some(until));
         }
-        Ok(())
+        Box::pin(super::placement::drain::confirm(authz.context, old, new)).await
     }
 
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Region>) -> ApiResult<()> {

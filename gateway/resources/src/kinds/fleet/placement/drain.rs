@@ -1,6 +1,7 @@
 //! The admission of a region's drain, and the `drainplan` subresource, which lists what a drain has yet to move.
 
 use super::inventory::{Inventory, drained_regions};
+use super::survival::{self, Proposal};
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::Project;
@@ -59,6 +60,18 @@ pub(in crate::kinds) async fn admit(context: &Context, old: &Region, new: &Regio
     }
 }
 
+/// Asks before the start of a drain lowers what tenant clusters survive.
+pub(in crate::kinds) async fn confirm(context: &Context, old: Option<&Region>, new: &mut Region) -> ApiResult<()> {
+    let code = survival::take_code(&mut new.metadata);
+    let Some(old) = old.filter(|old| new.spec.drain && !old.spec.drain) else {
+        return Ok(());
+    };
+
+    // A question about a drain that is rejected would be pointless.
+    admit(context, old, new).await?;
+    survival::admit_update(context, "region", &*new, Proposal::Drain(new.name()), &code).await
+}
+
 /// Returns the reason why a drain of `region` would put the quorum at risk.
 async fn refusal(backend: &Backend, region: &str, servers: &[Server]) -> ApiResult<Option<String>> {
     let mut also_lost = drained_regions(&backend.objects).await?;
@@ -91,6 +104,12 @@ pub(crate) async fn plan(context: &Context, request: &SpecialRequest<'_>) -> Api
         refusal(backend, name, &servers).await?
     };
 
+    let lowers = if region.spec.drain {
+        Vec::new()
+    } else {
+        survival::removal_warnings(context, Proposal::Drain(name)).await
+    };
+
     servers.retain(|server| server.spec.region == name);
     let is_held_here = |lease: &RegionLease| {
         servers.iter().any(|server| server.name() == lease.spec.holder) && !lease.name().ends_with(RENEWAL_SUFFIX)
@@ -101,6 +120,7 @@ pub(crate) async fn plan(context: &Context, request: &SpecialRequest<'_>) -> Api
 
     let plan = DrainPlan {
         refusal: refusal.unwrap_or_default(),
+        lowers,
         leaders: leaders(&servers, &groups),
         leases: leases.into_iter().map(|lease| lease.key.name).collect(),
         tenants: plan_tenants(&backend.objects, name).await?,

@@ -102,6 +102,13 @@ impl Inventory {
         inventory
     }
 
+    /// Returns the inventory as it is once `region` is drained.
+    pub(super) fn with_drain(&self, region: &str) -> Self {
+        let mut inventory = self.clone();
+        inventory.drained_regions.push(region.to_owned());
+        inventory
+    }
+
     /// Returns the connected clusters whose agent the failover controller expects to hear. `loads` has their slots.
     pub(super) fn hosts(&self, loads: &BTreeMap<String, usize>) -> Vec<Host> {
         let has_agent = |cluster: &&Stored<Cluster>| {

@@ -8,7 +8,7 @@ use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::fleet::backup_status::{BackupLocation, BackupState};
 use hanse_api::fleet::store_group::{StoreGroupMember, live_status};
-use hanse_api::fleet::survival::{Exposure, Failover, Fleet, Scenario, assess};
+use hanse_api::fleet::survival::{Exposure, Failover, Fleet, Scenario, after_drain, assess};
 use hanse_api::fleet::{PlacementPolicy, Region, Server, StoreGroup, Survival, SurvivalLevel};
 use hanse_api::kinds::BACKUP_STATES;
 use hanse_api::meta::{Object, ObjectMeta};
@@ -332,6 +332,8 @@ pub(crate) enum Proposal<'a> {
     Policy(&'a PlacementPolicy),
     /// Another placement policy of a project.
     Project(&'a Project),
+    /// The drain of the region with this name.
+    Drain(&'a str),
 }
 
 /// Returns the lines that say for how many tenant clusters `proposal` lowers what they survive, and how for the first
@@ -349,6 +351,7 @@ async fn impact(context: &Context, proposal: Proposal<'_>) -> ApiResult<Vec<Stri
         Proposal::Voters(group) => fleet.set_voters(group, &survey.servers),
         Proposal::Policy(policy) => changed_inventory = Some(survey.inventory.with_policy(policy)),
         Proposal::Project(project) => namespace = project_namespace(project.name()),
+        Proposal::Drain(region) => changed_inventory = Some(survey.inventory.with_drain(region)),
     }
     let before = Scenario::new(survey.fleet.clone());
     let after = Scenario::new(fleet);
@@ -363,7 +366,13 @@ async fn impact(context: &Context, proposal: Proposal<'_>) -> ApiResult<Vec<Stri
             (_, Some(inventory)) => inventory.failover(project, tenant),
             (_, None) => old.clone(),
         };
-        let Some(lowering) = before.outlook(tenant, &old).lowering(&after.outlook(tenant, &new)) else {
+        let moved = match proposal {
+            Proposal::Drain(region) => after_drain(&survey.fleet, tenant, &new, region),
+            _ => None,
+        };
+
+        let outlook = after.outlook(moved.as_ref().unwrap_or(tenant), &new);
+        let Some(lowering) = before.outlook(tenant, &old).lowering(&outlook) else {
             return;
         };
 
@@ -382,7 +391,7 @@ async fn impact(context: &Context, proposal: Proposal<'_>) -> ApiResult<Vec<Stri
     Ok(lines)
 }
 
-/// Returns the lines of [`impact`] for a removal. A failure to compute them must not keep an operator from it.
+/// Returns the lines of [`impact`] for a removal or a plan. A failure to compute them must not stop the operator.
 pub(crate) async fn removal_warnings(context: &Context, proposal: Proposal<'_>) -> Vec<String> {
     Box::pin(impact(context, proposal)).await.unwrap_or_else(|error| {
         tracing::warn!(error = error.message, "cannot tell what a removal lowers");
