@@ -166,7 +166,7 @@ fn check_data_is_only_in_eu(site: &Installation) -> Result<()> {
 /// Binds the project to eu, which must move shop there without a request.
 fn check_residency(site: &Installation) -> Result<()> {
     refused(site, "project update default --residency ap", "store-group create")?;
-    step(site, "project update default --residency eu")?;
+    step(site, "project update default --residency eu --yes")?;
     wait_for_output("eu-local", || Ok(site.store_group("shop")?.0))?;
     refused(site, "move bank --store-group us", "residency")?;
     refused(site, "store-group update eu-local --learner us-1", "residency")?;

@@ -105,7 +105,7 @@ fn one_command_restores_a_lost_installation_with_its_regional_group() -> Result<
     step(&site, "backup schedule --off")?;
     step(&site, "store-group create us-local --region us")?;
     step(&site, "create bank --region us --store regional --simulated-nodes 0")?;
-    step(&site, "project update default --residency us")?;
+    step(&site, "project update default --residency us --yes")?;
     step(&site, "connect bank")?;
     write(&site, BANK, "backed-up")?;
 

@@ -237,6 +237,35 @@ async fn only_a_drain_that_leaves_no_spare_host_is_confirmed() {
 }
 
 #[tokio::test]
+async fn residency_is_confirmed_if_it_lowers_the_level_or_ends_the_last_outside_copy() {
+    let path = format!("{API}/projects/default");
+    let bind = |region: &str| json!({ "residency": { "regions": [region] } });
+
+    for (group, text) in [
+        ("tenants", "falls from the loss of a region to nothing"),
+        ("local", "no longer have a copy outside region eu"),
+    ] {
+        let fixture = start_in(group).await;
+        if group == "local" {
+            edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", |it| {
+                it["status"]["store"]["region"] = "eu".into()
+            })
+            .await;
+        }
+        back_up(&fixture, "us-1").await;
+
+        let admin = fixture.admin();
+        fixture
+            .bob()
+            .merge(&path, &json!({ "spec": bind("eu") }))
+            .await
+            .fails(403);
+        admin.merge(&path, &json!({ "spec": bind("us") })).await.fails(422);
+        confirm(&admin, &path, bind("eu"), text).await;
+    }
+}
+
+#[tokio::test]
 async fn fewer_voters_are_confirmed() {
     let fixture = start_in("local").await;
     let path = format!("{HANSE}/storegroups/local");

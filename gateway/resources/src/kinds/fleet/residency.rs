@@ -21,10 +21,8 @@ fn allows(residency: &Residency, group: &StoreGroup, servers: &[Stored<Server>])
 /// Admits a change of `spec.residency`. Unlike the other fields, no role or access list can allow it.
 pub(in crate::kinds) async fn admit_project(authz: AuthzContext<'_>, change: &Change<'_, Project>) -> ApiResult<()> {
     let Change { old, new, written } = *change;
-    let objects = &authz.backend.objects;
-    let residency = &new.spec.residency;
     let is_repair = written.is_update() && is_stand_in(&old.metadata);
-    if old.spec.residency == *residency && !is_repair {
+    if old.spec.residency == new.spec.residency && !is_repair {
         return Ok(());
     }
 
@@ -32,6 +30,12 @@ pub(in crate::kinds) async fn admit_project(authz: AuthzContext<'_>, change: &Ch
         let reason = "only an administrator of the installation may change spec.residency";
         return Err(errors::forbidden(&PROJECTS, new.name(), reason));
     }
+    check_satisfiable(&authz.backend.objects, new).await
+}
+
+/// Fails unless the regions of the residency of `new` have a store group and a host for it.
+pub(in crate::kinds) async fn check_satisfiable(objects: &Objects, new: &Project) -> ApiResult<()> {
+    let residency = &new.spec.residency;
     let Some(first) = residency.regions.first() else {
         return Ok(());
     };

@@ -2,8 +2,9 @@
 
 use super::inventory::rules;
 use super::survival::{self, Proposal};
-use crate::admission::{AnyObject, AuthzContext, Change, TypedKind, find};
+use crate::admission::{AnyObject, AuthzContext, Change, TypedKind, find, is_stand_in};
 use crate::columns::{Column, column};
+use crate::kinds::fleet::residency;
 use async_trait::async_trait;
 use hanse_api::access::Project;
 use hanse_api::fleet::placement::{PlacementError, Rules};
@@ -144,20 +145,31 @@ fn failover_cell(policy: &PlacementPolicy) -> String {
     }
 }
 
-/// Asks before another policy of a project lowers what its tenant clusters survive.
+/// Asks before another policy or residency of a project lowers what its tenant clusters survive.
 pub(in crate::kinds) async fn confirm_project(
     authz: AuthzContext<'_>,
     old: Option<&Project>,
     new: &mut Project,
 ) -> ApiResult<()> {
     let code = survival::take_code(&mut new.metadata);
-    if old.is_none_or(|old| old.spec.placement_policy == new.spec.placement_policy) {
+    // An undecodable stored object must remain repairable.
+    let Some(old) = old.filter(|old| !is_stand_in(&old.metadata)) else {
+        return Ok(());
+    };
+
+    // The question names tenant clusters, and comes before the admission of the fields.
+    if old.spec.residency != new.spec.residency {
+        if !authz.is_admin() {
+            // The admission rejects it.
+            return Ok(());
+        }
+        residency::check_satisfiable(&authz.backend.objects, new).await?;
+    } else if old.spec.placement_policy != new.spec.placement_policy {
+        let field = Some("placementPolicy");
+        authz.require("update", &PROJECTS, field, "", Some(new.name())).await?;
+    } else {
         return Ok(());
     }
-
-    // The question names tenant clusters, and comes before the admission of the field.
-    let field = Some("placementPolicy");
-    authz.require("update", &PROJECTS, field, "", Some(new.name())).await?;
     survival::admit_update(authz.context, "project", &*new, Proposal::Project(new), &code).await
 }
 

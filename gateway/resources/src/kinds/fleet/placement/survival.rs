@@ -7,7 +7,8 @@ use crate::context::Context;
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
 use hanse_api::fleet::backup_status::{BackupLocation, BackupState};
-use hanse_api::fleet::store_group::{StoreGroupMember, live_status};
+use hanse_api::fleet::residency::Residency;
+use hanse_api::fleet::store_group::{StoreGroupMember, is_open, live_status};
 use hanse_api::fleet::survival::{Exposure, Failover, Fleet, Scenario, after_drain, assess};
 use hanse_api::fleet::{PlacementPolicy, Region, Server, StoreGroup, Survival, SurvivalLevel};
 use hanse_api::kinds::BACKUP_STATES;
@@ -74,6 +75,27 @@ impl Survey {
         let scenario = Scenario::new(self.fleet.clone());
         let outlook = |tenant| scenario.outlook(tenant, &self.inventory.failover(project, tenant));
         outlook(before).lowering(&outlook(after))
+    }
+
+    /// Returns `tenant` in the store group to which `residency` would move it, or `None` if it stays. Of several
+    /// groups, it assumes the one with the fewest voters.
+    fn after_binding(&self, tenant: &VirtualClusterInstance, residency: &Residency) -> Option<VirtualClusterInstance> {
+        let region_of = |name: &str| Some(self.servers.iter().find(|it| it.name() == name)?.spec.region.as_str());
+        let current = self.groups.iter().find(|it| it.name() == tenant.status.store.group)?;
+        if residency.allows_group(current, region_of) {
+            return None;
+        }
+
+        let allowed = self
+            .groups
+            .iter()
+            .filter(|it| is_open(it) && residency.allows_group(it, region_of));
+        let target = allowed.min_by_key(|group| group.spec.voters.len())?;
+
+        let mut moved = tenant.clone();
+        moved.status.store.set_group(target);
+        moved.status.store.autonomous = true;
+        Some(moved)
     }
 
     /// Returns the exposure of `tenant` to the loss of a region, if its store group has its objects.
@@ -330,7 +352,7 @@ pub(crate) enum Proposal<'a> {
     Voters(&'a StoreGroup),
     /// Other rules in a placement policy.
     Policy(&'a PlacementPolicy),
-    /// Another placement policy of a project.
+    /// Another placement policy or residency of a project.
     Project(&'a Project),
     /// The drain of the region with this name.
     Drain(&'a str),
@@ -341,6 +363,7 @@ pub(crate) enum Proposal<'a> {
 async fn impact(context: &Context, proposal: Proposal<'_>) -> ApiResult<Vec<String>> {
     let survey = Survey::read(context).await?;
     let projects = all_projects(context).await?;
+    let backups = scheduled_backups(context, &survey.servers).await?;
 
     let mut fleet = survey.fleet.clone();
     let mut namespace = String::new();
@@ -361,18 +384,26 @@ async fn impact(context: &Context, proposal: Proposal<'_>) -> ApiResult<Vec<Stri
     let mut compare = |tenant: &VirtualClusterInstance| {
         let project = projects.get(tenant.namespace());
         let old = survey.inventory.failover(project, tenant);
-        let new = match (proposal, &changed_inventory) {
-            (Proposal::Project(changed), _) => survey.inventory.failover(Some(changed), tenant),
-            (_, Some(inventory)) => inventory.failover(project, tenant),
-            (_, None) => old.clone(),
+        let changed_project = match proposal {
+            Proposal::Project(changed) => Some(changed),
+            _ => project,
         };
-        let moved = match proposal {
-            Proposal::Drain(region) => after_drain(&survey.fleet, tenant, &new, region),
-            _ => None,
-        };
+        let inventory = changed_inventory.as_ref().unwrap_or(&survey.inventory);
 
-        let outlook = after.outlook(moved.as_ref().unwrap_or(tenant), &new);
-        let Some(lowering) = before.outlook(tenant, &old).lowering(&outlook) else {
+        let new_residency = changed_project.map(|changed| &changed.spec.residency);
+        let new_residency = new_residency.filter(|new| project.is_some_and(|old| old.spec.residency != **new));
+        let moved = match proposal {
+            Proposal::Drain(region) => after_drain(&survey.fleet, tenant, &inventory.failover(project, tenant), region),
+            _ => new_residency.and_then(|residency| survey.after_binding(tenant, residency)),
+        };
+        let changed = moved.as_ref().unwrap_or(tenant);
+
+        let outlook = after.outlook(changed, &inventory.failover(changed_project, changed));
+        let lost_copy = || {
+            let exposure = survey.exposure(project, tenant, &backups)?;
+            exposure.lowering(&survey.exposure(changed_project, changed, &backups)?)
+        };
+        let Some(lowering) = before.outlook(tenant, &old).lowering(&outlook).or_else(lost_copy) else {
             return;
         };
 
