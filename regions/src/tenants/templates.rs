@@ -7,7 +7,7 @@
 //! **Guarantees.** The status records digests of the inputs of the last success and the last failure, so the same
 //! inputs are never rendered twice. Rendering runs on a blocking thread, outside the cache's lock. If the template is
 //! missing or cannot be rendered, the definition stays as it is. It also stays if the new one would lose machines
-//! or APIs that are in use, unless a user has confirmed that.
+//! or APIs that are in use, or if a rollout would lower what it survives, unless a user has confirmed that.
 //!
 //! **Caveats.** Only the rendered definition is stored. New parameters are therefore rendered with the template's
 //! current content, even if its rollout has not reached the tenant cluster.
@@ -15,8 +15,9 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use hanse_api::access::Project;
 use hanse_api::event::Notice;
-use hanse_api::fleet::Cluster;
+use hanse_api::fleet::{Cluster, PlacementPolicy, SurvivalLevel, placement, survival};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::home;
@@ -71,6 +72,8 @@ pub struct Render {
     tenant: CachedObject<VirtualClusterInstance>,
     template: CachedTemplate,
     cluster: Option<Arc<Cluster>>,
+    /// True if a rollout causes it. A user's request has been admitted, and a change of host must not wait.
+    is_rollout: bool,
 }
 
 #[async_trait]
@@ -135,7 +138,8 @@ impl Reconciler for Templates {
         }
 
         let in_batch = template.rollout().is_some_and(|r| r.is_updating(&tenant.metadata.uid));
-        let reason = match target.action(tenant, &inputs) {
+        let action = target.action(tenant, &inputs);
+        let reason = match action {
             Action::Apply => "it is new, or its inputs have changed",
             Action::AwaitRollout if in_batch || template.is_released() => "the rollout has reached it",
             action => return plan_report(key, cached, &resolved(template, &target, action), now),
@@ -146,6 +150,7 @@ impl Reconciler for Templates {
             tenant: cached.clone(),
             template: template.clone(),
             cluster: cluster.cloned(),
+            is_rollout: action == Action::AwaitRollout,
         };
         Plan::one(reason, Step::Render(render))
     }
@@ -271,6 +276,36 @@ fn has_confirmed_change(before: &VirtualClusterInstance, after: &VirtualClusterI
     before.status.confirmed_change == change_digest(before.metadata.generation, after)
 }
 
+/// Returns the highest level that the placement policy of `after` allows, if that of `before` allows more.
+async fn lowered_ceiling(
+    ctx: &StepCtx,
+    before: &VirtualClusterInstance,
+    after: &VirtualClusterInstance,
+) -> Result<Option<SurvivalLevel>, StepError> {
+    if before.spec.settings.placement_policy == after.spec.settings.placement_policy {
+        return Ok(None);
+    }
+    let name = project_of_namespace(before.namespace()).unwrap_or_default();
+    let Some(project) = ctx.objects.api::<Project>().local().get_opt(name).await? else {
+        return Ok(None);
+    };
+
+    let policies = ctx.objects.api::<PlacementPolicy>().local().select(|_| true).await?;
+    let clusters = ctx.objects.api::<Cluster>().local().select(|_| true).await?;
+    let clusters = Vec::from_iter(clusters.into_iter().map(|cluster| cluster.object));
+
+    let project = &project.object;
+    let lookup = |name: &str| Some(policies.iter().find(|policy| policy.name() == name)?.spec.clone());
+    let ceiling = |tenant: &VirtualClusterInstance| match placement::rules(&project.spec, &tenant.spec.settings, lookup)
+    {
+        Ok(rules) => survival::ceiling(&rules.confined(project, tenant), project, &clusters),
+        Err(_) => SurvivalLevel::Nothing,
+    };
+
+    let level = ceiling(after);
+    Ok((level < ceiling(before)).then_some(level))
+}
+
 impl Render {
     async fn run(&self, ctx: &StepCtx, server: &str, inspector: &Inspector) -> Result<StepOutcome, StepError> {
         self.require_current_template(ctx).await?;
@@ -280,7 +315,7 @@ impl Render {
         let Some((mut tenant, mut event)) = rendered else {
             return Err(StepError::Timeout("rendering the template"));
         };
-        if let Some(loss) = self.unconfirmed_loss(inspector, &tenant).await? {
+        if let Some(loss) = self.unconfirmed_loss(ctx, inspector, &tenant).await? {
             (tenant, event) = self.hold(&loss, now);
         }
 
@@ -311,6 +346,7 @@ impl Render {
     /// Describes what the definition of `after` loses, unless that is nothing or a user has confirmed it.
     async fn unconfirmed_loss(
         &self,
+        ctx: &StepCtx,
         inspector: &Inspector,
         after: &VirtualClusterInstance,
     ) -> Result<Option<String>, StepError> {
@@ -323,6 +359,14 @@ impl Render {
         if !inspector.loss(before, Operation::Update(after)).await?.is_empty() {
             return Ok(Some("would release machines".to_owned()));
         }
+        if self.is_rollout
+            && let Some(level) = Box::pin(lowered_ceiling(ctx, before, after)).await?
+        {
+            return Ok(Some(format!(
+                "has a placement policy with which it survives at most {level}"
+            )));
+        }
+
         let removed = inspector.removed_apis(before, after).await;
         Ok(removed.map(|apis| format!("can lose {}", apis.lines().join("; "))))
     }

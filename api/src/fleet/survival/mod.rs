@@ -12,8 +12,10 @@ mod tests;
 pub use exposure::Exposure;
 pub use fleet::{Fleet, Host, Voter};
 
+use super::Cluster;
 use super::placement::{Candidate, Rules, is_failover_suspended};
 use super::survival_status::{Survival, SurvivalLevel};
+use crate::access::Project;
 use crate::duration::age;
 use crate::tenants::virtual_cluster_instance::definition;
 use crate::tenants::{VciStatus, VirtualClusterInstance, config::TenantConfig, external::is_external};
@@ -46,6 +48,25 @@ impl Failover {
             ..candidate
         });
         Self::To(online.filter(Candidate::fits).map(|host| host.cluster).collect())
+    }
+}
+
+/// Returns the highest level that `rules` allow a tenant cluster of `project`, with all `clusters` up and empty. It
+/// needs no live status, so that a controller can compare two placement policies.
+pub fn ceiling(rules: &Rules, project: &Project, clusters: &[Cluster]) -> SurvivalLevel {
+    let is_allowed = |cluster: &&Cluster| {
+        !cluster.spec.unusable
+            && project.spec.allows_cluster(cluster.name())
+            && rules.allows_region(&cluster.spec.region)
+    };
+    let regions = Vec::from_iter(clusters.iter().filter(is_allowed).map(|cluster| &cluster.spec.region));
+
+    if rules.failover_after.is_none() || regions.len() < 2 {
+        SurvivalLevel::Nothing
+    } else if regions.iter().all(|region| *region == regions[0]) {
+        SurvivalLevel::Server
+    } else {
+        SurvivalLevel::Region
     }
 }
 

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use hanse_api::Conditions;
-use hanse_api::kinds::{EVENTS, KindName, PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::kinds::{
+    EVENTS, KindName, PLACEMENT_POLICIES, PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+};
 use hanse_api::tenants::rollout::{RolloutPhase, RolloutStatus};
 use hanse_api::tenants::{Phase, VirtualClusterInstance};
 use hanse_controller::{ObjectRef, Scope};
@@ -361,4 +363,38 @@ async fn rollout_skips_a_tenant_that_uses_an_api_that_the_new_version_removes() 
     let condition = skipped.status.conditions.find(TEMPLATE_SYNCED).unwrap();
     assert_eq!(condition.reason, "ConfirmationRequired");
     assert!(condition.message.contains("things.v1beta1.a"), "{condition:?}");
+}
+
+#[tokio::test]
+async fn rollout_ends_the_failover_of_a_tenant_only_after_a_sync() {
+    let names = ["eu-a"];
+    let sim = installation(&names).await;
+    edit(
+        &sim,
+        PLACEMENT_POLICIES,
+        &ObjectRef::cluster_scoped("manual"),
+        |policy| {
+            policy["spec"] = json!({ "failover": { "enabled": false } });
+        },
+    )
+    .await;
+
+    edit_template(&sim, |template| {
+        template["spec"]["template"] = definition("large");
+        template["spec"]["template"]["instanceTemplate"] = json!({ "spec": { "placementPolicy": "manual" } });
+    })
+    .await;
+    until_phase(&sim, RolloutPhase::Complete).await;
+
+    assert_eq!(sizes(&sim, &names).await, ["small"]);
+    let held = sim.vci("eu-a").await.unwrap();
+    let condition = held.status.conditions.find(TEMPLATE_SYNCED).unwrap();
+    assert!(condition.message.contains("survives at most nothing"), "{condition:?}");
+
+    edit_tenant(&sim, "eu-a", |tenant| {
+        tenant["spec"]["templateRef"]["syncOnce"] = json!(true);
+    })
+    .await;
+    sim.run_until_quiet().await;
+    assert_eq!(sizes(&sim, &names).await, ["large"]);
 }
