@@ -290,6 +290,12 @@ fn unrepaired_group(name: &str, region: &str) -> Finding {
     Finding::new(Check::Quorum, &format!("store group {name}"), message).fail(&remedy)
 }
 
+/// Returns true if the regional store group `name` is cut off, or accepts no writes.
+fn is_group_down(name: &str, facts: &InstallationFacts) -> bool {
+    let is_stopped = |voters: &Vec<String>| regional_quorum(name, voters, facts).status == Severity::Failed;
+    facts.cut_off_groups.contains_key(name) || facts.regional_groups.get(name).is_some_and(is_stopped)
+}
+
 fn stuck_move(running: &MoveFacts, facts: &InstallationFacts, now: Timestamp) -> Option<Finding> {
     let MoveFacts {
         project,
@@ -307,7 +313,13 @@ fn stuck_move(running: &MoveFacts, facts: &InstallationFacts, now: Timestamp) ->
         "its move to store group {target} has made no progress for {}",
         age(idle)
     );
-    let remedy = if status.phase == MigrationPhase::Aborting || group == target {
+    let remedy = if is_group_down(group, facts) {
+        // Neither the move nor an abort can end without the group that has the data.
+        format!(
+            "Start the servers of store group {group}, and the move continues. If they are lost for good, run {}.",
+            replace_commands([region_of(&facts.group_regions, group)])
+        )
+    } else if status.phase == MigrationPhase::Aborting || group == target {
         format!(
             "Start the servers of the group that `hanse store-group list` shows as not ready. If {target} is lost for \
              good, run {}.",

@@ -169,6 +169,20 @@ fn move_without_progress_is_reported_with_the_remedy_for_its_phase() {
 }
 
 #[test]
+fn move_whose_source_is_down_names_that_group_and_no_abort() {
+    let status = json!({"target": "local", "phase": "Copying", "progressedAt": "1970-01-01T00:00:00Z"});
+    let mut facts = healthy();
+    facts["moves"] = json!([{"project": "web", "name": "shop", "group": "lost", "status": status}]);
+    facts["regionalGroups"] = json!({"lost": ["gone"], "local": ["a"]});
+    facts["groupRegions"] = json!({"lost": "us", "local": "eu"});
+
+    let findings = evaluate(&serde_json::from_value(facts).unwrap(), Timestamp::from_millis(30_000));
+    let found = findings.iter().find(|finding| finding.subject == "web/shop").unwrap();
+    assert!(found.remedy.contains("store group lost"), "{found:?}");
+    assert!(found.remedy.ends_with("`hanse region replace us`."), "{found:?}");
+}
+
+#[test]
 fn each_loss_names_the_first_command_of_its_remedy() {
     let down = json!({"name": "b", "voter": true, "raft": {"error": "refused"}});
     let first = healthy()["servers"][0].take();
