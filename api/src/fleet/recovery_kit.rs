@@ -29,6 +29,8 @@ pub struct KitDigests {
     pub storage: String,
     /// The settings that all servers share, with the files that they name.
     pub settings: String,
+    /// The names of all servers.
+    pub members: String,
     /// The key and the addresses by which agents know the kit's server.
     pub server: String,
 }
@@ -42,6 +44,7 @@ impl KitExport {
             (own.keys != current.keys, "the keyring has changed"),
             (own.storage != current.storage, "the storage has changed"),
             (own.settings != current.settings, "the servers' settings have changed"),
+            (own.members != current.members, "a server has joined or was removed"),
             (own.server != current.server, server.as_str()),
         ];
 

@@ -211,7 +211,8 @@ pub(super) fn digests(
     Ok(KitDigests {
         keys: keyring.digest(),
         storage: digest(&storage.external)?,
-        settings: digest(&(settings, members))?,
+        settings: digest(&settings)?,
+        members: digest(members)?,
         server: digest(&identity)?,
     })
 }
@@ -276,7 +277,7 @@ mod tests {
                         raft: "us:8444".to_owned(),
                     });
                 },
-                Some("servers"),
+                Some("has joined"),
             ),
             (
                 |kit, _| {
