@@ -22,6 +22,7 @@ use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::files::{self, DataDirLock, RESTORE_MARKER};
 use crate::keys::keyring::{Keyring, key_name};
+use crate::keys::rotation::{forget_delivery, is_ca_replaced};
 use crate::keys::secrets::sealed_objects;
 use crate::kit::Kit;
 use crate::membership::{founding, majority_loss};
@@ -205,7 +206,7 @@ impl Workspace {
         self.keeps_marker = true;
         plan.import.copy_into(&self.data_dir)?;
 
-        let outcome = Box::pin(loaded.recover(&kit.keyring, &plan.storage, config, clock, rng)).await;
+        let outcome = Box::pin(loaded.recover(&kit.keyring, plan, config, clock, rng)).await;
         outcome.map_err(|error| ServerError::component("the restore", error))
     }
 
@@ -267,6 +268,8 @@ pub struct RestorePlan {
     pub groups: Vec<RegionalGroup>,
     /// Regions whose files stay in the directories that were named, because they must not come to this machine.
     pub excluded_regions: BTreeSet<String>,
+    /// True if the CA was rotated between the export of the kit and the backup, so that agents and nodes reject it.
+    pub has_old_ca: bool,
     /// The storages with which the server runs.
     storage: StorageSettings,
     /// The servers that the backup has, and the kit lacks.
@@ -349,12 +352,14 @@ impl LoadedBackup {
         let unlisted = former.unlisted(&kit.addresses());
         let names = BTreeSet::from_iter(former.members.into_values().map(|member| member.name));
         let removed_servers = names.into_iter().filter(|name| *name != identity.name).collect();
+        let has_old_ca = is_ca_replaced(objects, &kit.keyring).await?;
         Ok(RestorePlan {
             time,
             identity,
             removed_servers,
             groups,
             excluded_regions,
+            has_old_ca,
             storage: settings,
             unlisted,
             import,
@@ -364,7 +369,7 @@ impl LoadedBackup {
     async fn recover(
         self,
         keyring: &Keyring,
-        storage: &StorageSettings,
+        plan: &RestorePlan,
         config: &ServerConfig,
         clock: &SharedClock,
         rng: &SharedRng,
@@ -383,9 +388,16 @@ impl LoadedBackup {
 
         // Only after the recovery does a write get an unused revision.
         let (objects, supervisor) = open_registry(&engine, keyring, clock, rng)?;
-        let replaced = Box::pin(replace_settings(&objects, storage)).await;
+        let replaced = Box::pin(replace_settings(&objects, &plan.storage)).await;
+        let forgotten = if plan.has_old_ca {
+            Box::pin(forget_delivery(&objects)).await
+        } else {
+            Ok(())
+        };
         supervisor.shut_down(SHUTDOWN_TIMEOUT).await;
+
         replaced?;
+        forgotten?;
         Ok(warnings)
     }
 }

@@ -7,6 +7,7 @@ use crate::keys::keyring::Keyring;
 use age::pq::{Identity, Recipient};
 use data_encoding::BASE64;
 use hanse_base::BoxError;
+use hanse_crypto::pki::load_certs;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use zeroize::Zeroizing;
@@ -15,6 +16,9 @@ use zeroize::Zeroizing;
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Delivery {
     pub(super) generation: u64,
+    /// Its CA certificates in PEM, beginning with the one that signs. A restore compares them with those of its kit.
+    #[serde(default)]
+    pub(super) ca_bundle: String,
     /// The ciphertext in base64, by recipient.
     pub(super) envelopes: BTreeMap<String, String>,
 }
@@ -29,8 +33,23 @@ impl Delivery {
         }
         Ok(Self {
             generation: keyring.generation(),
+            ca_bundle: keyring.ca_pem(),
             envelopes,
         })
+    }
+
+    /// Returns true if `keyring` is older, and its holders and those of the delivered one would reject each other's
+    /// certificates.
+    pub(super) fn has_replaced_ca_of(&self, keyring: &Keyring) -> Result<bool, BoxError> {
+        if self.generation <= keyring.generation() || self.ca_bundle.is_empty() {
+            return Ok(false);
+        }
+
+        let delivered = load_certs(&self.ca_bundle)?;
+        let older = load_certs(&keyring.ca_pem())?;
+        let is_trusted = older.first().is_some_and(|signer| delivered.contains(signer));
+        let trusts = delivered.first().is_some_and(|signer| older.contains(signer));
+        Ok(!(is_trusted && trusts))
     }
 
     /// Returns the keyring, or `None` if `identity` is not a recipient.
@@ -49,6 +68,36 @@ impl Delivery {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_api::Timestamp;
+    use hanse_api::fleet::keyring::KeyringStep::{AddCa, Reissue, RetireCa, RotateEncryptionKey};
+    use hanse_base::rng::SeededRng;
+    use hanse_crypto::pki::Ca;
+
+    #[test]
+    fn ca_is_replaced_two_steps_of_a_rotation_later() {
+        let now = Timestamp::from_millis(1_790_000_000_000);
+        let rng = SeededRng::new(1);
+        let mut keyrings = vec![Keyring::new(Ca::generate("test", 1, now).unwrap().key_pair(), [7; 32])];
+        for step in [AddCa, Reissue, RetireCa, RotateEncryptionKey] {
+            let next = keyrings.last().unwrap().after(step, &rng, now).unwrap();
+            keyrings.push(next);
+        }
+
+        for (kit, backup, expected) in [
+            (0, 1, false),
+            (0, 2, true),
+            (0, 4, true),
+            (1, 2, false),
+            (1, 3, true),
+            (2, 4, false),
+            (3, 4, false),
+            (4, 0, false),
+        ] {
+            let delivery = Delivery::new(&keyrings[backup], std::iter::empty()).unwrap();
+            let is_replaced = delivery.has_replaced_ca_of(&keyrings[kit]).unwrap();
+            assert_eq!(is_replaced, expected, "kit {kit}, backup {backup}");
+        }
+    }
 
     #[test]
     fn only_a_recipient_opens_a_delivery() {

@@ -57,6 +57,24 @@ fn concurrent_change() -> KeyringError {
     KeyringError::Rejected("the keyring has just changed; check `hanse server keyring get`".into())
 }
 
+/// Returns true if the store has recorded a rotation after which agents and nodes reject the CA of `keyring`.
+pub(crate) async fn is_ca_replaced(objects: &Objects, keyring: &Keyring) -> Result<bool, BoxError> {
+    let deliveries = objects.api_of::<DeliveryObject>(&KEYRINGS).local();
+    match deliveries.get_opt(OBJECT_NAME).await? {
+        Some(delivery) => delivery.spec.has_replaced_ca_of(keyring),
+        None => Ok(false),
+    }
+}
+
+/// Deletes the delivery from a store that is restored with an older CA, so that later backups do not name the lost one.
+pub(crate) async fn forget_delivery(objects: &Objects) -> Result<(), ObjectError> {
+    let deliveries = objects.api_of::<DeliveryObject>(&KEYRINGS).local();
+    if let Some(delivery) = deliveries.get_opt(OBJECT_NAME).await? {
+        objects.commit(vec![delivery.delete()]).await?;
+    }
+    Ok(())
+}
+
 /// This server's part in changes of the keyring.
 pub(crate) struct KeyRotation {
     keyring: SharedKeyring,

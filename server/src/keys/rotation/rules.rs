@@ -183,6 +183,7 @@ mod tests {
                 keyring: added.clone(),
                 delivery: Delivery {
                     generation: delivered,
+                    ca_bundle: String::new(),
                     envelopes: [("b".into(), String::new())].into(),
                 },
                 revision: 1,

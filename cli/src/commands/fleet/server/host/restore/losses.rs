@@ -37,6 +37,13 @@ pub(super) fn describe(plan: &RestorePlan, lost: &ServerConfig, machine: &Machin
         ));
     }
 
+    if plan.has_old_ca {
+        losses.push(
+            "the rotation of the CA, so all agents and nodes must enrol again, and a lost server that still runs is \
+             not detected; see \"With a kit that has an old CA\" in docs/guides/backup.md"
+                .to_owned(),
+        );
+    }
     if machine.has_moved || !plan.identity.is_from_kit {
         let name = &lost.name;
         losses.push(format!(

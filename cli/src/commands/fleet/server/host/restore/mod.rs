@@ -60,6 +60,9 @@ pub(crate) struct RestoreArgs {
     /// File with the passphrase of --backup-file (mode 0600) [default: prompt]
     #[arg(long, value_name = "FILE", requires = "backup_file")]
     backup_passphrase_file: Option<PathBuf>,
+    /// Accept a kit from before a rotation of the CA, after which all agents and nodes must enrol again
+    #[arg(long)]
+    allow_old_ca: bool,
     /// DNS name or IP address of this machine [default: that of the kit's server, at which agents look for it]
     #[arg(long, value_name = "HOST")]
     address: Option<String>,
@@ -207,6 +210,14 @@ async fn create_server(app: &App, args: &RestoreArgs, dir: &ServerDir, kit_file:
 
     let plan = loaded.plan(&kit, &sources, &machine.server.region, &app.clock, &app.rng);
     let plan = Box::pin(plan).await.map_err(server_error)?;
+    if plan.has_old_ca && !args.allow_old_ca {
+        let message = "the CA was rotated after this recovery kit was exported, so agents and nodes would reject it";
+        return Err(Error::failed(message).with_hint(
+            "use a kit from after the rotation; `hanse kit export --offline` makes one from the disk of any server. If \
+             you have neither, add --allow-old-ca, and enrol all agents and nodes again",
+        ));
+    }
+
     let warning = losses::describe(&plan, &kit.config, &machine, app.clock.wall());
     args.confirm
         .show_and_ask(app, &warning, "server", &plan.identity.name)?;
