@@ -1,9 +1,10 @@
 import { expect, test, vi } from 'vitest';
 import { notifyWarning } from '@/components/notify';
 import { TENANTS, toManifest, type Tenant } from './resources';
-import { remove, saveEdit } from './write';
+import { remove, runCommand, saveEdit } from './write';
 
 vi.mock('@/components/notify');
+vi.mock('@/components/loss', () => ({ confirmLoss: () => Promise.resolve() }));
 
 const tenant = (annotations?: Record<string, string>): Tenant => ({
   metadata: { name: 'dev', namespace: 'p-shop', uid: '1', resourceVersion: '7', annotations },
@@ -50,4 +51,16 @@ test('a deletion shows what it has not reached, and leaves other warnings to its
   expect(vi.mocked(notifyWarning).mock.calls.map(([text]) => text)).toEqual([
     'region eu has not confirmed this change',
   ]);
+});
+
+test('a command is repeated with the confirmation code in its spec', async () => {
+  const details = { name: 'dev', causes: [{ reason: 'ConfirmationRequired', message: 'c1' }] };
+  const bodies: unknown[] = [];
+  vi.stubGlobal('fetch', async (_: string, { body }: { body: string }) => {
+    bodies.push(JSON.parse(body));
+    return bodies.length > 1 ? Response.json({}) : Response.json({ details }, { status: 400 });
+  });
+
+  await runCommand(TENANTS, tenant(), 'rotatecredentials', { compromised: false });
+  expect(bodies[1]).toEqual({ metadata: { uid: '1' }, spec: { compromised: false, confirmLoss: 'c1' } });
 });

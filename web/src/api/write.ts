@@ -1,4 +1,4 @@
-import { conflictingFields, mergePatch, setIn } from '@/lib/json';
+import { conflictingFields, getIn, mergePatch, setIn } from '@/lib/json';
 import { notifyWarning } from '@/components/notify';
 import { ApiError, MANAGEMENT, parseWarnings, readText, request, send, type RequestOptions } from './client';
 import { refresh } from './live';
@@ -16,10 +16,16 @@ export interface WriteOptions {
   confirmLoss?: string;
 }
 
+/** Returns the field that takes a confirmation code. A command has its parameters in `spec`, unlike other actions. */
+function confirmationField({ method, body }: RequestOptions): string[] {
+  if (method === 'PATCH') return ['metadata', 'annotations', 'hanse.dev/confirm-loss'];
+  return getIn(body, 'spec') ? ['spec', 'confirmLoss'] : ['confirmLoss'];
+}
+
 /** Sends a change, and then refreshes whatever has no watch. If it would lose something, the user is asked first. */
 export async function write<T>(path: string, options: RequestOptions & WriteOptions): Promise<T> {
   const query = { ...options.query, dryRun: options.dryRun ? 'All' : undefined };
-  const field = options.method === 'PATCH' ? ['metadata', 'annotations', 'hanse.dev/confirm-loss'] : 'confirmLoss';
+  const field = confirmationField(options);
   const body = options.confirmLoss ? setIn(options.body as object, field, options.confirmLoss) : options.body;
   try {
     // Unlike the requests that a page makes by itself, a change inside a tenant cluster counts as activity.
