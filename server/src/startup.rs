@@ -379,7 +379,9 @@ impl<'a> Startup<'a> {
         self.listen(&gateway, listener)?;
 
         let shared = self.shared_by_controllers(&gateway, Arc::clone(&hub) as _, &signer)?;
-        let files = crate::snapshots::files(&backups, &storage, &gateway, &self.config.region);
+        let keyring = &self.secrets.keyring;
+        let region = &self.config.region;
+        let files = crate::snapshots::files(&backups, &storage, &gateway, self.objects, keyring, region);
         let regions = self.start_management_controllers(manager, &shared, files);
         self.spawn_drills(hub, signer, &regions);
         install(&handlers, regions.clone(), gateway.clone());

@@ -120,7 +120,7 @@ pub async fn run(
     })?;
 
     let shared = startup.shared_by_controllers(&gateway, hub, &signer)?;
-    let files = crate::snapshots::files(&backups, &storage, &gateway, &config.region);
+    let files = crate::snapshots::files(&backups, &storage, &gateway, &objects, &secrets.keyring, &config.region);
     let regions = startup.start_management_controllers(manager, &shared, files);
     install(&handlers, regions.clone(), gateway.clone());
 

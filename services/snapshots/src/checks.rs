@@ -1,4 +1,5 @@
 //! The `snapshot_checks` controller: finds the snapshots whose files are lost or damaged, and those that are back.
+//! A snapshot from before the retirement of an encryption key that has been deleted counts as damaged.
 //!
 //! **Flow.** The files of a tenant cluster's snapshots are checked every hour, before each further snapshot completes,
 //! and when a restore cannot read one. The result is the phase `Completed` or `Unreadable`.
@@ -25,6 +26,9 @@ use std::time::Duration;
 
 /// Maximum duration of the checks of one tenant cluster. A project's bucket may be slow on purpose.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Message of a snapshot that needs a deleted encryption key.
+const KEY_DELETED: &str =
+    "an administrator has deleted an encryption key from the time of this snapshot; use a later one";
 
 /// How much of a file is checked.
 #[derive(Clone, Copy, Debug)]
@@ -147,6 +151,14 @@ async fn check_until(
     depth: Depth,
     deadline: Duration,
 ) -> Result<SnapshotPhase, StepError> {
+    // The key of the file is resealed and still opens it, unlike the values inside.
+    if let Some(time) = snapshot.status.taken_at
+        && files.sources.needs_deleted_key(time).await?
+    {
+        set_phase(ctx, snapshot, SnapshotPhase::Unreadable, KEY_DELETED).await?;
+        return Ok(SnapshotPhase::Unreadable);
+    }
+
     let left = deadline.saturating_sub(ctx.clock.mono());
     if left.is_zero() {
         return Ok(snapshot.status.phase);
@@ -220,4 +232,31 @@ async fn try_set_phase(
     message.clone_into(&mut latest.status.message);
     ctx.commit(vec![latest.update()?]).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{KEY_RETIRED_AT, context, files_without_storage};
+
+    #[tokio::test]
+    async fn snapshot_that_needs_a_deleted_key_is_unreadable() {
+        let ctx = context();
+        let files = files_without_storage(&ctx);
+        let deadline = ctx.clock.mono() + CHECK_TIMEOUT;
+
+        for (time, expected) in [
+            (KEY_RETIRED_AT, SnapshotPhase::Unreadable),
+            (KEY_RETIRED_AT.plus(Duration::from_secs(1)), SnapshotPhase::Completed),
+        ] {
+            let mut snapshot = Snapshot::default();
+            snapshot.metadata.name = "nightly".to_owned();
+            snapshot.metadata.namespace = Some("p-default".to_owned());
+            snapshot.status.phase = SnapshotPhase::Completed;
+            snapshot.status.taken_at = Some(time);
+
+            let phase = Box::pin(check_until(&ctx, &files, &snapshot, Depth::Size, deadline)).await;
+            assert_eq!(phase.unwrap(), expected);
+        }
+    }
 }

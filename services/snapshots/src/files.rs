@@ -2,9 +2,11 @@
 
 use crate::error::SnapshotError;
 use async_trait::async_trait;
+use hanse_api::Timestamp;
 use hanse_api::services::Snapshot;
 use hanse_api::status::ApiResult;
 use hanse_state::StoreError;
+use hanse_state::objects::ObjectError;
 use hanse_storage::paths::snapshot_folder;
 use hanse_storage::{ByteStream, Storage, Storages};
 use std::collections::BTreeMap;
@@ -26,6 +28,13 @@ pub trait Sources: Send + Sync + 'static {
     ///
     /// Returns a message if the secret cannot be read.
     async fn project_secret(&self, namespace: &str, name: &str) -> ApiResult<Option<BTreeMap<String, String>>>;
+
+    /// Returns true if the store's contents at `time` may need an encryption key that has been deleted.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the local replica cannot be read.
+    async fn needs_deleted_key(&self, time: Timestamp) -> Result<bool, ObjectError>;
 }
 
 /// Access to the files of snapshots.

@@ -2,6 +2,7 @@
 
 use crate::files::{Files, Sources};
 use async_trait::async_trait;
+use hanse_api::Timestamp;
 use hanse_api::status::ApiResult;
 use hanse_base::clock::testing::PauseFreeClock;
 use hanse_base::rng::SystemRng;
@@ -10,11 +11,14 @@ use hanse_controller::{Fence, Scope, StepCtx};
 use hanse_crypto::seal::Sealer;
 use hanse_net::http_client::{Guard, OutboundConfig};
 use hanse_state::engine::{LogWriter, MemoryEngine, SharedEngine, WriterOptions};
-use hanse_state::objects::Objects;
+use hanse_state::objects::{ObjectError, Objects};
 use hanse_state::{GroupId, LocalKeySpaces, LocalStore, LocalStoreDeps, StoreError};
 use hanse_storage::{ByteStream, StorageDeps, Storages};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Time of the retirement of an encryption key that has been deleted.
+pub(crate) const KEY_RETIRED_AT: Timestamp = Timestamp::from_millis(-1000);
 
 struct NoSources;
 
@@ -26,6 +30,10 @@ impl Sources for NoSources {
 
     async fn project_secret(&self, _namespace: &str, _name: &str) -> ApiResult<Option<BTreeMap<String, String>>> {
         Ok(None)
+    }
+
+    async fn needs_deleted_key(&self, time: Timestamp) -> Result<bool, ObjectError> {
+        Ok(time <= KEY_RETIRED_AT)
     }
 }
 

@@ -86,6 +86,13 @@ impl Record {
         oldest.map(|(name, _)| name.as_str())
     }
 
+    /// Returns true if a file with the store's contents at `time` may need a key that `keyring` no longer has.
+    pub(crate) fn needs_deleted_key(&self, keyring: &Keyring, time: Timestamp) -> bool {
+        let known = keyring.encryption_keys();
+        let oldest = self.oldest_key_at(keyring, time);
+        oldest.is_some_and(|name| known.iter().all(|key| key.id != name))
+    }
+
     /// Forgets the keys that `keyring` no longer has, apart from the time of the latest.
     pub(crate) fn forget_deleted_keys(&mut self, keyring: &Keyring) {
         let known = Vec::from_iter(keyring.encryption_keys().into_iter().map(|key| key.id));

@@ -221,4 +221,7 @@ fn file_counts_for_the_oldest_key_that_was_not_retired_at_its_time() {
     record.forget_deleted_keys(&keyring);
     assert_eq!(record.retired.len(), 2);
     assert_eq!(record.oldest_key_at(&keyring, at(5)), Some(names[1].as_str()));
+    for (time, expected) in [(5, true), (20, true), (21, false), (31, false)] {
+        assert_eq!(record.needs_deleted_key(&keyring, at(time)), expected, "{time}");
+    }
 }
