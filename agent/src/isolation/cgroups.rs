@@ -69,18 +69,21 @@ impl Cgroup {
                 let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
                 has(controllers).then_some(Path::new(path))
             })?;
+
             mounts.lines().find_map(|line| {
                 let (mount, source) = line.split_once(" - ")?;
                 let mut mount = mount.split(' ');
                 let mut source = source.split(' ');
                 let root = mount.nth(3)?;
                 let mount_point = mount.next()?;
+
                 let matches = source.next()? == file_system && (controller.is_empty() || has(source.nth(1)?));
                 let relative = path.strip_prefix(root).ok()?;
                 let is_inside = relative.components().all(|part| matches!(part, Component::Normal(_)));
                 (matches && is_inside).then(|| Path::new(mount_point).join(relative))
             })
         };
+
         match CONTROLLERS.map(|controller| dir("cgroup", controller)) {
             [Some(memory), Some(cpu), Some(pids)] => Some(Self::V1([memory, cpu, pids])),
             _ => dir("cgroup2", "").map(Self::V2),

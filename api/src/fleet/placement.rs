@@ -535,6 +535,7 @@ mod tests {
             }))
             .unwrap();
             tenant.spec.settings.simulated_nodes = nodes;
+
             let config = TenantConfig::of(&tenant);
             let host = |runtime: Runtime, online| {
                 let mut cluster = Cluster::default();
@@ -554,12 +555,15 @@ mod tests {
                     ..candidate(&runtime.to_string(), 0)
                 }
             };
+
             for (helm, expected) in [None, Some(true), Some(false)].into_iter().zip(expected) {
                 let mut all = vec![host(Runtime::Process, true)];
                 all.extend(helm.map(|online| host(Runtime::Helm, online)));
+
                 let chosen = choose(&PlacementRequest::default(), &all);
                 let remedy = remedy_for_no_nodes(&PlacementRequest::default(), &all);
                 assert_eq!(remedy.is_some(), expected == "no nodes");
+
                 let text = chosen.map_or_else(|error| error.0, |host| format!("on {}", host.cluster));
                 assert!(text.contains(expected), "{default} {nodes:?} {values} {helm:?}: {text}");
             }

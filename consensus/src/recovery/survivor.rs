@@ -205,6 +205,7 @@ mod tests {
         let group = GroupId::MANAGEMENT;
         let dir = tempfile::tempdir().unwrap();
         let engine: SharedEngine = Arc::new(MemoryEngine::new());
+
         let put = Request::RequestPut(pb::PutRequest {
             key: "key".into(),
             ..Default::default()
@@ -223,6 +224,7 @@ mod tests {
                     .into(),
             }),
         ];
+
         let mut batch = WriteBatch::new();
         for (index, payload) in (0..).zip(payloads) {
             let log_id = LogId::new(CommittedLeaderIdOf::<TypeConfig>::new(1), index);
@@ -230,11 +232,13 @@ mod tests {
             batch.put(Cf::Log, log_key(group, index), entry.encode_to_vec());
         }
         engine.write(batch, true).unwrap();
+
         let machine = || Machine::open(group, Arc::clone(&engine)).unwrap();
         let voters = || read_log_end(&engine, dir.path(), group).unwrap().membership.voters;
         let before = machine().revision();
         assert_eq!(voters(), [1, 2, 3].into());
         assert_eq!(machine().revision(), before);
+
         for number in 1..=2 {
             let generation = NewGeneration {
                 number,

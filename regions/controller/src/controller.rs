@@ -563,8 +563,10 @@ mod tests {
             clock: Arc::new(clock.clone()),
             rng,
         };
+
         let cache = Arc::new(SharedCache::new(Keys));
         cache.set_live(true);
+
         let stats = SharedStats::default();
         let keys = keys.iter().map(|k| (*k).to_owned()).collect();
         let reconciler = Scripted {
@@ -572,18 +574,17 @@ mod tests {
             log: Arc::clone(&log),
         };
         let controller = Controller::new(reconciler, Arc::clone(&cache), ctx, Arc::clone(&stats));
+
         let cancel = CancellationToken::new();
         let run = controller.run(cancel.clone());
-        (
-            Harness {
-                clock,
-                log,
-                cache,
-                stats,
-                cancel,
-            },
-            run,
-        )
+        let harness = Harness {
+            clock,
+            log,
+            cache,
+            stats,
+            cancel,
+        };
+        (harness, run)
     }
 
     impl Harness {

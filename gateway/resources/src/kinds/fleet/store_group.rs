@@ -133,6 +133,7 @@ impl TypedKind for StoreGroups {
                 }
                 is_here && count == 1
             };
+
             let found = backend.objects.api_of(&kind).select(is_first).await?;
             if let Some(first) = found.first() {
                 let namespace = first.namespace();

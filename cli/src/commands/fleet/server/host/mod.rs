@@ -9,6 +9,8 @@ mod pod;
 mod recover;
 mod restore;
 mod setup;
+#[cfg(test)]
+mod testing;
 
 use crate::app::App;
 use crate::commands::block_on;

@@ -195,13 +195,9 @@ pub(super) fn invalid_config(reason: impl Display) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::fleet::server::host::testing::server_config;
 
     const CURRENT: &str = r#"
-        name = "eu-1"
-        id = 4
-        region = "eu"
-        data_dir = "/data"
-        tls = { ca = "/a", ca_key = "/b", cert = "/c", key = "/d", seal_key = "/e" }
         gateway = { listen = "0.0.0.0:8443", external_url = "https://old", password_logins = false }
         raft = { listen = "0.0.0.0:8444", initial_cluster_state = "existing" }
         tunnel = { listen = "0.0.0.0:8445" }
@@ -253,13 +249,13 @@ mod tests {
             external_url: String::new(),
             ..release("eu", &json!({}))
         };
-        let config = release.configure(0, &toml::from_str(CURRENT).unwrap()).unwrap();
+        let config = release.configure(0, &server_config(CURRENT)).unwrap();
         assert_eq!(config.gateway.external_url, "https://old");
     }
 
     #[test]
     fn values_replace_the_settings_and_keep_the_identity() {
-        let current: ServerConfig = toml::from_str(CURRENT).unwrap();
+        let current = server_config(CURRENT);
         let values = json!({ "id": 1, "raft": { "election_ms": 2000, "initial_cluster_state": "new" } });
         let config = release("eu", &values).configure(0, &current).unwrap();
         assert_eq!((config.id, config.raft.election_ms), (4, 2000));
@@ -272,7 +268,7 @@ mod tests {
 
     #[test]
     fn values_that_do_not_fit_are_rejected() {
-        let current: ServerConfig = toml::from_str(CURRENT).unwrap();
+        let current = server_config(CURRENT);
         for (region, index, config, expected) in [
             ("us", 0, json!({}), "the volume belongs to eu-1"),
             ("eu", 2, json!({}), "no entry for pod 2"),

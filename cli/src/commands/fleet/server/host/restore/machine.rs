@@ -145,15 +145,13 @@ fn move_listeners(config: &mut ServerConfig, ip: IpAddr) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::fleet::server::host::testing::server_config;
     use clap::{Args as _, Command, FromArgMatches as _};
     use std::path::Path;
 
     const LOST: &str = r#"
         name = "eu-2"
         id = 2
-        region = "eu"
-        data_dir = "/old"
-        tls = { ca = "/a", ca_key = "/b", cert = "/c", key = "/d", seal_key = "/e", kms_socket = "/kms" }
         gateway = { listen = "10.0.0.1:8443", external_url = "https://10.0.0.1:443", password_logins = false }
         raft = { listen = "10.0.0.1:8444" }
         tunnel = { listen = "10.0.0.1:8445" }
@@ -182,7 +180,9 @@ mod tests {
             let matches = RestoreArgs::augment_args(Command::new("restore")).get_matches_from(line.split_whitespace());
             let args = RestoreArgs::from_arg_matches(&matches).unwrap();
 
-            let lost: ServerConfig = toml::from_str(LOST).unwrap();
+            let mut lost = server_config(LOST);
+            lost.tls.kms_socket = Some("/kms".into());
+
             let dir = ServerDir::new(Path::new("/new")).unwrap();
             let machine = Machine::new(&args, &lost).unwrap();
             let config = machine.configure(lost, &identity, &dir).unwrap();
