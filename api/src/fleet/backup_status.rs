@@ -146,6 +146,9 @@ pub struct BackupStatus {
     pub latest: Option<Backup>,
     /// Where that backup is kept. `None` if that is unknown.
     pub location: Option<BackupLocation>,
+    /// Where the newest file with only the tenant clusters without a residency is kept, if it accompanies that backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unbound_location: Option<BackupLocation>,
     /// Time at which that backup was last read to its end.
     pub verified_at: Option<Timestamp>,
     /// The backups that the storage had at the latest attempt, oldest first.
@@ -183,6 +186,13 @@ impl BackupStatus {
     /// Returns the newest readable backup that counts for the schedule, even if it is incomplete.
     pub fn newest(&self) -> Option<&Backup> {
         self.backups.iter().rfind(|backup| backup.ends_run())
+    }
+
+    /// Returns the [`Backup::unbound_only`] file that was taken in the same run as the newest complete backup.
+    pub fn latest_unbound(&self) -> Option<&Backup> {
+        let mut earlier = self.backups.iter().rev().skip_while(|backup| !backup.is_complete());
+        let previous = earlier.nth(1)?;
+        (previous.unbound_only && previous.problem.is_none()).then_some(previous)
     }
 
     /// Returns true if the run that is due at `now` has stored its [`Backup::unbound_only`] file, and then failed.
@@ -254,6 +264,7 @@ impl BackupStatus {
         if self.latest != latest {
             self.latest = latest;
             self.location = None;
+            self.unbound_location = None;
             self.verified_at = None;
         }
 
@@ -272,6 +283,7 @@ impl BackupStatus {
     pub fn forget(&mut self, name: &str) {
         self.backups.retain(|backup| backup.name != name);
         self.verified_at = None;
+        self.unbound_location = None;
         if self.latest.as_ref().is_some_and(|latest| latest.name == name) {
             self.latest = self.backups.iter().rfind(|backup| backup.is_complete()).cloned();
             self.location = None;
@@ -399,6 +411,8 @@ mod tests {
         assert!(!ended.is_due(minute(63)));
         assert!(ended.failure().is_none());
         assert!(!ended.has_begun_run(&hourly, minute(63)));
+        assert_eq!(ended.latest_unbound().map(|backup| backup.time), Some(minute(61)));
+        assert_eq!(begun.latest_unbound(), None);
     }
 
     #[test]

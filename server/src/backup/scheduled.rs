@@ -263,8 +263,10 @@ impl ScheduledBackups {
         let settings = settings(&schedule.spec, storage.as_ref().map_or("", Storage::url));
         let has_changed = match &storage {
             Ok(storage) if locates && storage.url() == BUILT_IN => {
-                locate(storage, &state.status).await != state.status.location
-                    || has_gained_space(storage, &state.status).await
+                let status = &state.status;
+                locate(storage, status.latest.as_ref()).await != status.location
+                    || locate(storage, status.latest_unbound()).await != status.unbound_location
+                    || has_gained_space(storage, status).await
             }
             _ => false,
         };
@@ -377,8 +379,8 @@ impl ScheduledBackups {
         let verified = catalog.verify_latest().await;
         self.observe(catalog, schedule, state);
 
-        let location = locate(storage, &state.status).await;
-        state.status.location = location;
+        state.status.location = locate(storage, state.status.latest.as_ref()).await;
+        state.status.unbound_location = locate(storage, state.status.latest_unbound()).await;
         state.status.verified_at = verified?.map(|_| self.clock.wall());
 
         let share_bytes = backups::share(storage, &state.status.backups).await?;
@@ -547,9 +549,9 @@ impl ScheduledBackups {
     }
 }
 
-/// Returns where the newest complete backup is kept, or `None` if there is none or that is unknown.
-async fn locate(storage: &Storage, status: &BackupStatus) -> Option<BackupLocation> {
-    let name = &status.latest.as_ref()?.name;
+/// Returns where `backup` is kept, or `None` if there is none or that is unknown.
+async fn locate(storage: &Storage, backup: Option<&backups::Backup>) -> Option<BackupLocation> {
+    let name = &backup?.name;
     match backups::locate(storage, name).await {
         Ok(location) => Some(location),
         Err(error) => {

@@ -232,6 +232,11 @@ async fn scheduled_backups(context: &Context, servers: &[Server]) -> ApiResult<V
             continue;
         };
 
+        // Bound tenant clusters are not in this file, but no copy outside their region counts for them anyway.
+        if let Some(unbound) = status.unbound_location {
+            location.servers.extend(unbound.servers);
+        }
+
         // The status of a group that is lost has no leader to update it.
         location.servers.retain(|name, _| is_online(name));
         if location.is_external() || !location.servers.is_empty() {
