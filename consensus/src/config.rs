@@ -15,6 +15,11 @@ use std::time::Duration;
 /// that.
 pub(crate) const LAGGING_RETENTION_FACTOR: u64 = 4;
 
+/// Maximum to which measured round trips extend a timeout.
+pub(crate) const MAX_MEASURED_TIMEOUT: Duration = Duration::from_secs(4);
+/// Maximum factor by which a follower randomly extends a measured election timeout.
+pub(crate) const MAX_ELECTION_JITTER: f64 = 1.5;
+
 /// A named point at which a test makes a server fail, like the failpoints of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailPoint {
@@ -42,7 +47,8 @@ pub struct Settings {
     pub connect_timeout: Duration,
     /// Time without a response to a ping after which a connection is closed.
     pub keepalive_timeout: Duration,
-    /// Timeout for a write or a linearizable read, including the wait for a leader.
+    /// Timeout for a write or a linearizable read, including the wait for a leader. It must outlast an election, so
+    /// [`Settings::with_election_timeouts`] derives it.
     pub request_timeout: Duration,
     /// Delay before a rejected write or read is retried. A leader change ends the delay early.
     pub retry_pause: Duration,
@@ -86,14 +92,32 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
+        Self::with_election_timeouts(Duration::from_millis(350), Duration::from_millis(700))
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns a timeout that covers the longest wait of a follower for a silent leader, and then one election.
+fn request_timeout(election_max: Duration) -> Duration {
+    let measured_wait = MAX_MEASURED_TIMEOUT.mul_f64(MAX_ELECTION_JITTER);
+    let longest_wait = measured_wait.max(election_max.saturating_mul(2));
+    longest_wait.saturating_add(election_max)
+}
+
+impl Settings {
+    /// Returns the default settings with these bounds of the election timeout, and a request timeout that fits them.
+    pub fn with_election_timeouts(election_min: Duration, election_max: Duration) -> Self {
         Self {
             heartbeat: Duration::from_millis(150),
-            election_min: Duration::from_millis(350),
-            election_max: Duration::from_millis(700),
+            election_min,
+            election_max,
             append_timeout: Duration::from_millis(700),
             connect_timeout: Duration::from_millis(1500),
             keepalive_timeout: Duration::from_secs(3),
-            request_timeout: Duration::from_secs(5),
+            request_timeout: request_timeout(election_max),
             retry_pause: Duration::from_millis(25),
             status_timeout: Duration::from_millis(1500),
             snapshot_timeout: Duration::from_secs(600),
@@ -114,13 +138,7 @@ impl Default for Settings {
             fail_point: None,
         }
     }
-}
 
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-impl Settings {
     /// Returns true if a test wants this server to fail at `point`.
     pub(crate) fn fails_at(&self, point: FailPoint) -> bool {
         cfg!(debug_assertions) && self.fail_point == Some(point)
@@ -299,6 +317,15 @@ mod tests {
             addresses: BTreeMap::new(),
             settings: Settings::default(),
             version: String::new(),
+        }
+    }
+
+    #[test]
+    fn request_outlasts_the_slowest_election() {
+        let ms = Duration::from_millis;
+        for (election_max, expected) in [(400, 6400), (800, 6800), (2000, 8000), (4000, 12_000)] {
+            let settings = Settings::with_election_timeouts(ms(election_max / 2), ms(election_max));
+            assert_eq!(settings.request_timeout, ms(expected), "{election_max}");
         }
     }
 

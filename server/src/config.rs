@@ -7,7 +7,7 @@
 //! The doc comments of the fields are the text of `docs/reference/configuration.md`. `cargo xtask api-docs` updates it.
 
 use hanse_base::config::{ConfigErrors, Validate};
-use hanse_consensus::Member;
+use hanse_consensus::{Member, Settings};
 use hanse_crypto::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_SECONDS};
 use hanse_gateway::{AuditSettings, OidcIssuer, TrustedProxies};
 use hanse_net::http_client::OutboundConfig;
@@ -19,6 +19,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Default of `raft.election_ms`. The installer, the chart, the benchmarks and the chaos runs all use it.
+pub const DEFAULT_ELECTION_MS: u64 = 400;
+/// Number of heartbeats per election timeout, unless `raft.heartbeat_ms` is chosen by hand.
+pub(crate) const HEARTBEATS_PER_ELECTION: u64 = 4;
 
 /// Contents of `server.toml`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -328,6 +334,17 @@ pub struct RaftSection {
     pub rejoin: bool,
 }
 
+impl RaftSection {
+    /// Returns the default consensus settings with the timing of this section.
+    pub(crate) fn timing(&self) -> Settings {
+        let election_min = Duration::from_millis(self.election_ms);
+        Settings {
+            heartbeat: Duration::from_millis(self.heartbeat_ms),
+            ..Settings::with_election_timeouts(election_min, election_min.saturating_mul(2))
+        }
+    }
+}
+
 /// State of the cluster when a server first starts, like etcd's `--initial-cluster-state`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -349,11 +366,11 @@ pub(crate) const fn default_rejoin() -> bool {
 }
 
 const fn default_heartbeat_ms() -> u64 {
-    100
+    DEFAULT_ELECTION_MS / HEARTBEATS_PER_ELECTION
 }
 
 const fn default_election_ms() -> u64 {
-    400
+    DEFAULT_ELECTION_MS
 }
 
 /// Settings of the QUIC endpoint for agents.
@@ -673,6 +690,15 @@ mod tests {
         assert_eq!(config.raft.election_ms, 400);
         let reparsed = parse(&toml::to_string(&config).unwrap()).unwrap();
         assert_eq!(format!("{config:?}"), format!("{reparsed:?}"));
+    }
+
+    #[test]
+    fn request_timeout_follows_the_election_timeout() {
+        let mut config = parse(VALID).unwrap();
+        assert_eq!(config.raft.timing().request_timeout, Duration::from_millis(6800));
+
+        config.raft.election_ms = 2000;
+        assert_eq!(config.raft.timing().request_timeout, Duration::from_secs(12));
     }
 
     #[test]

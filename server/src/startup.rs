@@ -288,11 +288,8 @@ fn settings(config: &ServerConfig, secrets: &Secrets) -> Settings {
         max_learners: voters::MAX_LEARNERS,
         peer_keys: Some(secrets.member_keys.peer_keys()),
         renewing: Some(secrets.certificate.clone()),
-        heartbeat: Duration::from_millis(config.raft.heartbeat_ms),
-        election_min: Duration::from_millis(config.raft.election_ms),
-        election_max: Duration::from_millis(config.raft.election_ms.saturating_mul(2)),
         snapshot_rate: u64::from(config.raft.snapshot_mib_per_second) << 20,
-        ..Settings::default()
+        ..config.raft.timing()
     }
 }
 

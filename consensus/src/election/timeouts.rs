@@ -4,6 +4,7 @@
 //! whose quorum has not responded for that long pauses its requests, because they would keep followers that can still
 //! receive them from electing another leader (openraft #2080). Safety depends on neither.
 
+use crate::config::MAX_ELECTION_JITTER;
 use crate::group::Group;
 use hanse_base::BoxError;
 use hanse_base::clock::timeout;
@@ -41,7 +42,7 @@ pub(crate) async fn run_timeouts(
         if term != Some(current.term) {
             term = Some(current.term);
             contact = now;
-            jitter = 1.0 + rng.unit() / 2.0;
+            jitter = 1.0 + rng.unit() * (MAX_ELECTION_JITTER - 1.0);
         }
         contact = contact.max(now.saturating_sub(group.time_since_contact()));
         let silence = now.saturating_sub(contact);

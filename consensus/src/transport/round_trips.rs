@@ -1,5 +1,6 @@
 //! Round-trip times to the other servers, measured on the status requests that a server sends anyway.
 
+use crate::config::MAX_MEASURED_TIMEOUT;
 use crate::types::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,8 +15,6 @@ const WINDOW: usize = 5;
 const OUTLIERS: usize = 2;
 /// Number of slow round trips per timeout. It leaves TCP time to retransmit a segment twice.
 const ROUND_TRIPS_PER_TIMEOUT: u32 = 6;
-/// Maximum to which measurements extend a timeout.
-const MAX_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Default)]
 struct Samples {
@@ -50,7 +49,7 @@ impl RoundTrips {
         let samples = self.samples.lock();
         let links = samples.iter().filter(|(id, _)| peer.is_none_or(|peer| peer == **id));
         let slow = links.map(|(_, link)| link.slow).max().unwrap_or_default();
-        minimum.max(MAX_TIMEOUT.min(slow * ROUND_TRIPS_PER_TIMEOUT))
+        minimum.max(MAX_MEASURED_TIMEOUT.min(slow * ROUND_TRIPS_PER_TIMEOUT))
     }
 
     /// Records the duration of a request to a peer, or `None` if it failed.

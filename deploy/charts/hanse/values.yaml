@@ -24,9 +24,7 @@ config:
   log_format: json
   gateway:
     shutdown_delay_seconds: 10
-  raft:
-    # More than the longest round trip between two servers.
-    election_ms: 1000
+  # If a round trip between two servers takes more than 300 ms, set raft.election_ms to twice that time.
 
 tls:
   # Secret of type kubernetes.io/tls with a public certificate for externalURL. Servers reload it when it changes.

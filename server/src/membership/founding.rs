@@ -4,7 +4,7 @@
 //! directory, so after losing that directory it cannot start a second, empty cluster with the same keys.
 
 use super::join::{ServerAssignment, ServerDescription};
-use crate::config::{InitialClusterState, MemberConfig, ServerConfig};
+use crate::config::{HEARTBEATS_PER_ELECTION, InitialClusterState, MemberConfig, ServerConfig};
 use crate::error::ServerError;
 use crate::files::{self, RESTORE_MARKER};
 use hanse_api::Timestamp;
@@ -18,8 +18,6 @@ use std::path::Path;
 const PERMIT_FILE: &str = "bootstrap-permit";
 /// Raft member ID of the first server.
 const FIRST_ID: u64 = 1;
-/// Number of heartbeats per election timeout.
-const HEARTBEATS_PER_ELECTION: u64 = 4;
 /// Time for a load balancer to notice that a server is stopping, in seconds.
 const SHUTDOWN_DELAY_SECONDS: u64 = 10;
 

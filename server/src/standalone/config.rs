@@ -234,14 +234,12 @@ impl StoreConfig {
     fn settings(&self, trust: Trust) -> Settings {
         Settings {
             heartbeat: self.heartbeat,
-            election_min: self.election / 3,
-            election_max: self.election * 2 / 3,
             append_timeout: self.election.max(Settings::default().append_timeout),
             snapshot_every: self.snapshot_every,
             keep_entries: self.snapshot_every,
             watch_progress_interval: self.watch_progress_interval,
             trust,
-            ..Settings::default()
+            ..Settings::with_election_timeouts(self.election / 3, self.election * 2 / 3)
         }
     }
 

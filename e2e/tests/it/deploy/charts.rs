@@ -112,7 +112,13 @@ fn values_of_an_earlier_chart_suffice() {
     let manifests = helm(&format!("template {SERVER} --set {WORKLOADS},{missing}")).unwrap();
     assert!(manifests.contains("\"admission_policy\": true"));
     // The agent does not get the servers' settings.
-    assert_eq!(manifests.matches("election_ms").count(), 1);
+    assert_eq!(manifests.matches("shutdown_delay_seconds").count(), 1);
+}
+
+#[test]
+fn chart_keeps_the_raft_timing_that_is_benchmarked() {
+    let manifests = helm(&format!("template {SERVER}")).unwrap();
+    assert!(!manifests.contains("election_ms") && !manifests.contains("heartbeat_ms"));
 }
 
 #[test]

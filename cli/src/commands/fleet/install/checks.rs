@@ -11,13 +11,14 @@ use hanse_local::error::{Error, ErrorClass, Result};
 use hanse_local::ports::{self, Protocol};
 use hanse_local::preflight;
 use hanse_net::http_client::Trust;
+use hanse_server::config::DEFAULT_ELECTION_MS;
 use hanse_server::diagnostics::local::measure_fsync;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 /// Duration of a sync at which a server would miss the default election timeout.
-const MAX_FSYNC: Duration = Duration::from_secs(1);
+const MAX_FSYNC: Duration = Duration::from_millis(DEFAULT_ELECTION_MS);
 /// Maximum size of the response that tells a server's time.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// Resolution of the header `Date`.

@@ -19,6 +19,7 @@ use hanse_local::files;
 use hanse_local::generate::{ADMIN_KEY_ID, GenerateDeps, generate_ca, write_admin_key};
 use hanse_net::http_client::Trust;
 use hanse_server::ServerConfig;
+use hanse_server::config::DEFAULT_ELECTION_MS;
 use hanse_server::keys::keyring::{Keyring, KeyringFile};
 use hanse_server::membership::founding::{self, Founder};
 use serde_json::Value;
@@ -45,7 +46,8 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "URL")]
     pub(crate) external_url: Option<String>,
     /// Minimum Raft election timeout: more than the longest round trip between servers
-    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = value_parser!(u64).range(200..=10_000))]
+    #[arg(long, value_name = "MS", default_value_t = DEFAULT_ELECTION_MS)]
+    #[arg(value_parser = value_parser!(u64).range(200..=10_000))]
     pub(crate) election_timeout_ms: u64,
 }
 
