@@ -103,9 +103,11 @@ pub struct Limits {
     pub request: Duration,
     /// Timeout for the response headers of a short proxied request. Slightly above the API server's own 60 s.
     pub proxy_head: Duration,
-    /// Time for which a request waits for a tenant cluster to wake or to start on a new host. Below the 32 s after
-    /// which kubectl gives up.
+    /// Time for which a request waits for a tenant cluster to wake, for its silent host, or for it to start on a new
+    /// one. Below the 32 s after which kubectl gives up.
     pub wake: Duration,
+    /// Time without a quorum that an election can explain. A server sets it to the timeout of its store's requests.
+    pub election: Duration,
     /// Grace period for long-running requests after draining begins.
     pub drain: Duration,
     /// Time for which the server keeps authenticating requests without contact with a quorum.
@@ -130,6 +132,7 @@ impl Default for Limits {
             request: Duration::from_secs(60),
             proxy_head: Duration::from_secs(65),
             wake: Duration::from_secs(30),
+            election: Duration::from_secs(7),
             drain: Duration::from_secs(2),
             staleness: DEFAULT_MAX_STALENESS,
             audit: AuditRetention::default(),

@@ -16,6 +16,8 @@ use std::time::Duration;
 const STALE_SECONDS: HeaderName = HeaderName::from_static("hanse-stale-seconds");
 /// Age from which writes are rejected even though the server hears from a leader, as in a one-way partition.
 const UNREACHABLE_LEADER_AGE: Duration = Duration::from_secs(5);
+/// Interval at which a write checks whether an election has ended.
+const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Path below the management API at which kubectl's credential plugin renews its token.
 const TOKENS_PATH: &str = "/apis/hanse.dev/v1/scopedtokens";
 
@@ -24,18 +26,23 @@ fn rejects_writes(stale_age: Duration, has_leader: bool) -> bool {
     !has_leader || stale_age >= UNREACHABLE_LEADER_AGE
 }
 
-/// Fails with 503 and `Retry-After` if this server has lost contact with the quorum. Call it before a write has any
-/// effect, because clients repeat the request.
-pub(crate) fn check_writable(state: &GatewayState) -> ApiResult<()> {
+/// Waits out an election, and then fails with 503 and `Retry-After` if this server has no contact with the quorum. Call
+/// it before a write has any effect, because clients repeat the request.
+pub(crate) async fn check_writable(state: &GatewayState) -> ApiResult<()> {
+    // The time grows until the quorum returns, so the loop ends.
+    while time_without_quorum(state).is_some_and(|time| time < state.deps.limits.election) {
+        state.deps.clock.sleep(ELECTION_POLL_INTERVAL).await;
+    }
+
     check_quorum(state, "writes")
 }
 
-/// Like [`check_writable`], for a login, which stores a key.
+/// Like [`check_writable`] without the wait, for a login, which stores a key.
 pub(crate) fn check_login(state: &GatewayState) -> ApiResult<()> {
     check_quorum(state, "logins")
 }
 
-/// Like [`check_writable`], for a request whose caller must first be stored as a holder of a tenant cluster.
+/// Like [`check_login`], for a request whose caller must first be stored as a holder of a tenant cluster.
 pub(crate) fn check_new_holder(state: &GatewayState) -> ApiResult<()> {
     check_quorum(
         state,
@@ -43,7 +50,12 @@ pub(crate) fn check_new_holder(state: &GatewayState) -> ApiResult<()> {
     )
 }
 
-/// Returns true if [`check_writable`] would fail.
+/// Returns true if this server has had no quorum for longer than an election takes.
+pub(crate) fn is_cut_off(state: &GatewayState) -> bool {
+    time_without_quorum(state).is_some_and(|time| time >= state.deps.limits.election)
+}
+
+/// Returns true if [`check_new_holder`] would fail.
 pub(crate) fn lacks_quorum(state: &GatewayState) -> bool {
     time_without_quorum(state).is_some()
 }

@@ -29,6 +29,7 @@ use http::request::Parts;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
+use tokio::sync::OwnedSemaphorePermit;
 
 /// Finds the namespace and name of the tenant cluster with a UID.
 type TenantNames = Box<dyn Fn(&str) -> Option<(String, String)> + Send + Sync>;
@@ -101,6 +102,17 @@ pub(crate) struct BodyPermit {
 pub(crate) struct Seat {
     _in_flight: InFlightPermit,
     _permit: FlowPermit,
+    _resume_permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Seat {
+    /// Adds the permit with which a held request has resumed. A request that is held again thus gives up both.
+    pub(crate) fn with_resume_permit(self, permit: Option<OwnedSemaphorePermit>) -> Self {
+        Self {
+            _resume_permit: permit,
+            ..self
+        }
+    }
 }
 
 /// Permit for one long-running request. Released on drop.
@@ -152,6 +164,7 @@ impl GatewayState {
         Ok(Seat {
             _in_flight: in_flight,
             _permit: permit.ok_or_else(|| self.too_many_requests())?,
+            _resume_permit: None,
         })
     }
 

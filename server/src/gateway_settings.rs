@@ -20,6 +20,7 @@ const fn rate(per_minute: u32) -> Rate {
 pub(crate) fn limits(config: &ServerConfig) -> Limits {
     Limits {
         staleness: Duration::from_secs(config.gateway.max_staleness_seconds),
+        election: config.raft.timing().request_timeout,
         audit: config.audit.retention(),
         key_lifetime: config.gateway.max_key_lifetime_seconds.map(Duration::from_secs),
         logins: LoginLimits {

@@ -224,6 +224,9 @@ pub trait AgentHub: Send + Sync {
     /// Returns a number for each cluster whose agent has a store connection with any of those servers. The number
     /// changes when datagrams have arrived, which a live agent causes at least once per keep-alive interval.
     fn activity(&self) -> BTreeMap<String, u64>;
+    /// Returns true if this server has no way to the agent of `cluster`, or if no server has heard it for about a
+    /// second. Its sessions may still be open, but a request would probably be lost in them.
+    fn is_silent(&self, cluster: &str) -> bool;
     /// Returns true while a drill makes this server block every agent.
     fn is_isolated(&self) -> bool {
         false

@@ -142,6 +142,10 @@ impl AgentHub for LoopbackHub {
         activity
     }
 
+    fn is_silent(&self, cluster: &str) -> bool {
+        self.agents.read().get(cluster).is_none_or(|agent| agent.is_silent)
+    }
+
     fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }

@@ -107,7 +107,7 @@ async fn serve_api(
 
     let query = Query::parse(head.uri.query().unwrap_or_default())?;
     let info = request_info::parse(path, &head.method, &query).map_err(|error| bad_request(error.0))?;
-    let query = adapt_to_partition(&state, may_be_stale, &info, query, head.uri.query())?;
+    let query = adapt_to_partition(&state, may_be_stale, &info, query, head.uri.query()).await?;
 
     let terminator = watch_terminator(&state, &info, &identity, &principal, &account)?;
     let cost = flow_control::cost(&info, query.first("limit"));
@@ -159,7 +159,7 @@ async fn serve_api(
 }
 
 /// Rejects a write if this server has no quorum. Returns the query with which any other request is served.
-fn adapt_to_partition(
+async fn adapt_to_partition(
     state: &GatewayState,
     may_be_stale: bool,
     info: &RequestInfo,
@@ -167,7 +167,7 @@ fn adapt_to_partition(
     text: Option<&str>,
 ) -> ApiResult<Query> {
     if is_write(info) {
-        partition::check_writable(state)?;
+        partition::check_writable(state).await?;
     }
     let local = may_be_stale.then(|| read_from_replica(info, &query, text));
     Ok(local.flatten().unwrap_or(query))

@@ -1,14 +1,17 @@
 //! Proxies ordinary (non-upgrade) requests: sends them, retries where it is safe, and streams the response.
+//!
+//! If the host is lost meanwhile, a read or an undelivered write is held and then sent to the current host.
 
 use super::headers::{response_headers, sandbox};
 use super::redirect::rewrite_location;
-use super::retry::{Failure, RetryDecision, decide};
+use super::retry::{Failure, RetryDecision, decide, may_repeat};
 use super::stream::{GuardedBody, RetryableBody, StreamEnd};
+use super::wake::{Hold, hold_for_host};
 use super::{Credential, Upstream, UpstreamRequest};
 use crate::host_connection::refused;
 use crate::limits::Limiter;
 use crate::sleep::TrackedRequest;
-use crate::state::{GatewayState, StreamPermit};
+use crate::state::GatewayState;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -26,16 +29,18 @@ use std::time::Duration;
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Time for which the previous host may still respond to a request after the tenant cluster has moved.
 const PREVIOUS_HOST_GRACE: Duration = Duration::from_secs(2);
+/// Maximum number of times that a request is held after it has been sent.
+const MAX_HOLDS: usize = 2;
+
+/// The result of sending a request to one host, unless it has failed for good.
+enum Outcome<T> {
+    Served(T),
+    /// The host is lost, and the request has had no effect.
+    Interrupted(Box<Hold>),
+}
 
 pub(super) async fn serve(state: Arc<GatewayState>, mut outgoing: UpstreamRequest, body: Body) -> ApiResult<Response> {
     state.limiter.check_unread_responses(&outgoing.account)?;
-
-    let is_long_running = outgoing.info.long_running();
-    let mut stream_permit = None;
-    if is_long_running {
-        stream_permit = Some(state.acquire_stream_permit(&outgoing.account)?);
-        outgoing.permit = None;
-    }
 
     // Use the length that the server enforces on the body, never the caller's header. Many applications do not accept
     // chunked bodies.
@@ -47,34 +52,102 @@ pub(super) async fn serve(state: Arc<GatewayState>, mut outgoing: UpstreamReques
     }
 
     let body = RetryableBody::new(body);
+    let mut holds = 0;
+    loop {
+        let hold = match serve_from_host(&state, &mut outgoing, &body).await? {
+            Outcome::Served(response) => return Ok(response),
+            Outcome::Interrupted(hold) => hold,
+        };
+        if holds == MAX_HOLDS {
+            let message = format!("{} keeps losing its host; try again", outgoing.upstream_name);
+            return Err(Box::new(
+                Status::new(Reason::ServiceUnavailable, message).retry_after(1),
+            ));
+        }
+        holds += 1;
+
+        let seat = outgoing.permit.take();
+        let seat = hold.wait(&state, &outgoing.account, seat).boxed().await?;
+        outgoing.permit = Some(seat);
+        outgoing.reroute(&state).boxed().await?;
+        state.sleep.metrics.repeated.inc();
+    }
+}
+
+/// Sends the request to the host that `outgoing` names, and returns the response for the caller.
+async fn serve_from_host(
+    state: &Arc<GatewayState>,
+    outgoing: &mut UpstreamRequest,
+    body: &RetryableBody,
+) -> ApiResult<Outcome<Response>> {
+    let is_long_running = outgoing.info.long_running();
+    let mut stream_permit = None;
+    if is_long_running {
+        stream_permit = Some(state.acquire_stream_permit(&outgoing.account)?);
+        outgoing.permit = None;
+    }
+
+    let outgoing = &*outgoing;
     let sent = std::pin::pin!(async {
         tokio::select! {
             biased;
-            sent = send(&state, &outgoing, &body) => sent,
-            () = abandoned(&state, &outgoing) => Err(host_changed(&outgoing)),
+            sent = send(state, outgoing, body) => sent,
+            () = abandoned(state, outgoing) => leave_previous_host(state, outgoing, body).map(Outcome::Interrupted),
         }
     });
 
-    let response = if is_long_running {
+    let outcome = if is_long_running {
         sent.await?
     } else {
         let limit = state.deps.limits.proxy_head;
         match timeout(state.deps.clock.as_ref(), limit, sent).await {
             Ok(sent) => sent?,
-            Err(_) => return Err(timed_out(&outgoing, limit)),
+            Err(_) => return Err(timed_out(outgoing, limit)),
         }
     };
+    let (mut head, response_body) = match outcome {
+        Outcome::Served(response) => response.into_parts(),
+        Outcome::Interrupted(hold) => return Ok(Outcome::Interrupted(hold)),
+    };
 
-    let (mut head, response_body) = response.into_parts();
-    if head.status.is_server_error() && is_safe(&outgoing) && has_moved(&outgoing) {
+    if head.status.is_server_error() && is_safe(outgoing) && has_moved(outgoing) {
         // The previous API server is fenced, so it cannot read its store.
-        return Err(host_changed(&outgoing));
+        return leave_previous_host(state, outgoing, body).map(Outcome::Interrupted);
     }
-    check_response(&outgoing, head.status, &mut head.headers)?;
+    check_response(outgoing, head.status, &mut head.headers)?;
 
-    let end = is_long_running.then(|| stream_end(&state, &outgoing));
-    let response = build_response(head.status, head.headers, response_body, end, stream_permit);
-    Ok(Limiter::count_proxied_response(&outgoing.account, response))
+    // The client of a watch resumes from its last event. Any other response would look complete.
+    let is_watch = outgoing.info.verb == "watch";
+    let guarded = GuardedBody {
+        body: response_body,
+        end: is_long_running.then(|| stream_end(state, outgoing)),
+        on_failure: if is_watch { StreamEnd::Clean } else { StreamEnd::Abort },
+        stream_permit,
+        ended: false,
+    };
+    let response = build_response(head.status, head.headers, guarded);
+    Ok(Outcome::Served(Limiter::count_proxied_response(
+        &outgoing.account,
+        response,
+    )))
+}
+
+/// Returns a hold if the request's host is lost, and the request may be repeated after `failure`.
+fn hold_after(
+    state: &GatewayState,
+    outgoing: &UpstreamRequest,
+    body: &RetryableBody,
+    failure: Failure,
+) -> Option<Box<Hold>> {
+    if !may_repeat(failure, is_safe(outgoing), body.intact()) {
+        return None;
+    }
+    hold_for_host(state, outgoing.tracked.as_ref()?, &outgoing.cluster).map(Box::new)
+}
+
+/// Returns the hold for a request that the previous host did not serve, or the error if it may not be repeated.
+fn leave_previous_host(state: &GatewayState, outgoing: &UpstreamRequest, body: &RetryableBody) -> ApiResult<Box<Hold>> {
+    hold_after(state, outgoing, body, Failure::MaybeSent).ok_or_else(|| host_changed(outgoing))
 }
 
 /// Returns true if the request is read-only, so that it may be repeated.
@@ -105,12 +178,12 @@ pub(super) fn host_changed(outgoing: &UpstreamRequest) -> Box<Status> {
     Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
 }
 
-/// Sends the request, and retries until it is accepted or a retry is no longer allowed.
+/// Sends the request, and retries until it is accepted, its host is lost, or a retry is no longer allowed.
 async fn send(
     state: &GatewayState,
     outgoing: &UpstreamRequest,
     body: &RetryableBody,
-) -> ApiResult<http::Response<hanse_tunnel::Body>> {
+) -> ApiResult<Outcome<http::Response<hanse_tunnel::Body>>> {
     let started = state.deps.clock.mono();
     let safe = is_safe(outgoing);
     let mut attempts = 0;
@@ -123,13 +196,18 @@ async fn send(
             .request(&outgoing.cluster, outgoing.head.clone(), body.attempt())
             .await
         {
-            Ok(response) => return Ok(response),
+            Ok(response) => return Ok(Outcome::Served(response)),
             Err(error) => error,
         };
 
-        let elapsed = state.deps.clock.mono().saturating_sub(started);
         tracing::debug!(%error, audit_id = outgoing.head.request_id, attempts, "a proxied request failed");
-        match decide(classify(&error)?, safe, body.intact(), attempts, elapsed) {
+        let failure = classify(&error)?;
+        if let Some(hold) = hold_after(state, outgoing, body, failure) {
+            return Ok(Outcome::Interrupted(hold));
+        }
+
+        let elapsed = state.deps.clock.mono().saturating_sub(started);
+        match decide(failure, safe, body.intact(), attempts, elapsed) {
             RetryDecision::Retry => {
                 let delay = MAX_RETRY_DELAY.mul_f64(state.deps.rng.unit());
                 state.deps.clock.sleep(delay).await;
@@ -290,19 +368,7 @@ pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) 
     .boxed()
 }
 
-fn build_response(
-    status: StatusCode,
-    headers: HeaderMap,
-    body: hanse_tunnel::Body,
-    end: Option<BoxFuture<'static, StreamEnd>>,
-    stream_permit: Option<StreamPermit>,
-) -> Response {
-    let body = GuardedBody {
-        body,
-        end,
-        stream_permit,
-        ended: false,
-    };
+fn build_response(status: StatusCode, headers: HeaderMap, body: GuardedBody) -> Response {
     let mut response = Response::new(body.boxed_unsync());
     *response.status_mut() = status;
     *response.headers_mut() = sandbox(response_headers(headers));

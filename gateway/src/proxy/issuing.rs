@@ -112,15 +112,9 @@ impl TokenRequest {
             return Ok(());
         }
 
-        let authorizer = &state.context.authorizer;
-        match &self.credential {
-            Credential::Token(token) | Credential::Certificate(token, _) => {
-                authorizer
-                    .authorize_tenant_token(&self.project, &self.name, token)
-                    .await?
-            }
-            Credential::User(grant) => authorizer.require_unrevoked(grant).await?,
-        }
+        self.credential
+            .require_unrevoked(state, &self.project, &self.name)
+            .await?;
 
         let lead = date(headers).unwrap_or_default().since(state.deps.clock.wall());
         if lead <= MAX_CLOCK_LEAD {

@@ -5,6 +5,7 @@
 //! response to a create request is inspected, to find the object's name for the audit log.
 
 mod audit;
+mod availability;
 mod exchange;
 mod headers;
 mod impersonation;
@@ -93,6 +94,17 @@ impl Credential {
     const fn is_token(&self) -> bool {
         matches!(self, Self::Token(_))
     }
+
+    /// Fails if the caller has lost access to the tenant cluster since the request was admitted.
+    async fn require_unrevoked(&self, state: &GatewayState, project: &str, name: &str) -> ApiResult<()> {
+        let authorizer = &state.context.authorizer;
+        match self {
+            Self::Token(token) | Self::Certificate(token, _) => {
+                authorizer.authorize_tenant_token(project, name, token).await
+            }
+            Self::User(grant) => authorizer.require_unrevoked(grant).await,
+        }
+    }
 }
 
 /// A request that may be forwarded.
@@ -119,6 +131,8 @@ struct UpstreamRequest {
     /// Connected cluster whose agent receives the request.
     cluster: String,
     head: RequestHead,
+    /// The identity in the assertion of `head`, which only the agent of `cluster` accepts.
+    principal: Principal,
     info: RequestInfo,
     upstream: Upstream,
     /// Description of the upstream, for error messages.
@@ -133,6 +147,34 @@ struct UpstreamRequest {
     tracked: Option<TrackedRequest>,
     /// `None` unless the request has arrived at a host name.
     host_connection: Option<Arc<HostConnection>>,
+}
+
+impl UpstreamRequest {
+    /// Directs a request that was held after an attempt to the tenant cluster's current host.
+    async fn reroute(&mut self, state: &GatewayState) -> ApiResult<()> {
+        let Upstream::Tenant { project, name } = &self.upstream else {
+            return Ok(());
+        };
+
+        let is_regional = state.delegations().home(project, name).await.is_some();
+        state.context.authenticator.check_freshness(is_regional).await?;
+        self.credential.require_unrevoked(state, project, name).await?;
+
+        let (cluster, found) = find_host(state, project, name).await?;
+        if !matches!(&self.head.target, Target::Tenant { id } | Target::TenantWithToken { id } if *id == found) {
+            let message = format!(
+                "{} was replaced while the request waited; try again",
+                self.upstream_name
+            );
+            return Err(Box::new(
+                Status::new(Reason::ServiceUnavailable, message).retry_after(1),
+            ));
+        }
+
+        self.head.assertion = sign_assertion(&state.deps, self.principal.clone(), &cluster, &self.head.target)?;
+        self.cluster = cluster;
+        Ok(())
+    }
 }
 
 /// Returns true if the request is a protocol upgrade. Returns 400 if its upgrade headers are ambiguous.
@@ -204,10 +246,9 @@ pub(crate) async fn forward(
     let identity = authorized.grant.identity();
     let headers = request.headers();
     let (tracked, hold) = wake::check(&state, &upstream, &cluster, identity, &info, headers).await?;
-    let mut _resume_permit = None;
     if let Some(hold) = hold {
         let _span = Span::internal("wait for tenant", headers);
-        (seat, _resume_permit) = hold.wait(&state, &account, seat).boxed().await?;
+        seat = hold.wait(&state, &account, Some(seat)).boxed().await?;
         authorized = authorize_again(&state, &audit, headers, &info, &upstream)
             .boxed()
             .await?;
@@ -316,7 +357,7 @@ async fn send_audited(
     // The objects of a space are not in Hanse's store.
     let needs_quorum = admitted.target != Target::Cluster && admitted.audit.group.get().is_none();
     if needs_quorum && admitted.tracked.is_some() && is_write(&admitted.info) {
-        partition::check_writable(&state)?;
+        partition::check_writable(&state).await?;
     }
 
     let recorder = state.proxy_recorder_for(&admitted.audit);
@@ -374,7 +415,12 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
     };
     let head = RequestHead {
         request_id: audit.id.clone(),
-        assertion: sign_assertion(&state.deps, admitted.principal, &admitted.cluster, &admitted.target)?,
+        assertion: sign_assertion(
+            &state.deps,
+            admitted.principal.clone(),
+            &admitted.cluster,
+            &admitted.target,
+        )?,
         target: admitted.target,
         project: project.to_owned(),
         method: request.method().clone(),
@@ -392,6 +438,7 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
     let outgoing = UpstreamRequest {
         cluster: admitted.cluster,
         head,
+        principal: admitted.principal,
         upstream_name: describe(&admitted.upstream),
         prefix: prefix.filter(|_| may_redirect),
         upstream: admitted.upstream,

@@ -30,6 +30,11 @@ pub(crate) enum RetryDecision {
     OutcomeUnknown,
 }
 
+/// Returns true if a request may be sent to another host after `failure`. The arguments are those of [`decide`].
+pub(crate) fn may_repeat(failure: Failure, safe: bool, intact: bool) -> bool {
+    intact && (safe || failure == Failure::NotSent)
+}
+
 /// Decides what to do after a failed attempt. `safe` means that the request is read-only, and `intact` that its body
 /// has not been read.
 pub(crate) fn decide(failure: Failure, safe: bool, intact: bool, attempts: u32, elapsed: Duration) -> RetryDecision {
@@ -45,6 +50,25 @@ pub(crate) fn decide(failure: Failure, safe: bool, intact: bool, attempts: u32, 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn write_that_may_have_arrived_is_never_repeated() {
+        for (failure, safe, intact, expected) in [
+            (Failure::MaybeSent, false, true, false),
+            (Failure::MaybeSent, false, false, false),
+            (Failure::MaybeSent, true, true, true),
+            (Failure::MaybeSent, true, false, false),
+            (Failure::NotSent, false, true, true),
+            (Failure::NotSent, false, false, false),
+            (Failure::NotSent, true, true, true),
+        ] {
+            assert_eq!(
+                may_repeat(failure, safe, intact),
+                expected,
+                "{failure:?} {safe} {intact}"
+            );
+        }
+    }
 
     #[test]
     fn retries_only_when_safe_and_within_budget() {

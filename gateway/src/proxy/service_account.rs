@@ -178,9 +178,8 @@ async fn serve(
         }
         None => wake::check_token(&state, &project, &name, host, &caller.principal, &info, headers).await?,
     };
-    let mut _resume_permit = None;
     if let Some(hold) = hold {
-        (seat, _resume_permit) = hold.wait(&state, &account, seat).boxed().await?;
+        seat = hold.wait(&state, &account, Some(seat)).boxed().await?;
         let der = client_certificate(headers, request.extensions());
         caller = verify_again(&state, headers, der, &project, &name).boxed().await?;
     }

@@ -95,6 +95,8 @@ pub(super) enum StreamEnd {
 pub(super) struct GuardedBody {
     pub(super) body: hanse_tunnel::Body,
     pub(super) end: Option<BoxFuture<'static, StreamEnd>>,
+    /// The way in which the response ends if `body` fails.
+    pub(super) on_failure: StreamEnd,
     pub(super) stream_permit: Option<StreamPermit>,
     pub(super) ended: bool,
 }
@@ -118,9 +120,15 @@ impl http_body::Body for GuardedBody {
                 StreamEnd::Abort => Some(Err("the gateway ended the stream".into())),
             });
         }
-        Pin::new(&mut self.body)
-            .poll_frame(cx)
-            .map_err(|e| -> BoxError { e.into() })
+
+        match Pin::new(&mut self.body).poll_frame(cx) {
+            Poll::Ready(Some(Err(error))) if self.on_failure == StreamEnd::Clean => {
+                tracing::debug!(%error, "ending a response whose upstream has failed");
+                self.ended = true;
+                Poll::Ready(None)
+            }
+            polled => polled.map_err(|e| -> BoxError { e.into() }),
+        }
     }
 
     fn is_end_stream(&self) -> bool {
@@ -166,6 +174,7 @@ mod tests {
         GuardedBody {
             body,
             end: Some(futures::future::ready(end).boxed()),
+            on_failure: StreamEnd::Abort,
             stream_permit: None,
             ended: false,
         }

@@ -1,7 +1,8 @@
-//! Decides what a tenant cluster's sleep or change of host means for an authorized request: it is forwarded, held or
-//! rejected. A held request has not been sent anywhere, so it is safe to send it to the new host.
+//! Decides what a tenant cluster's sleep, silent host or change of host means for an authorized request: it is
+//! forwarded, held or rejected. A held request has had no effect, so it is safe to send it to the new host.
 
 use super::Upstream;
+use super::availability::{Availability, Verdict};
 use crate::limits::Account;
 use crate::sleep::{SleepState, StreamKind, TrackedRequest, TrackedTenant, WakeRequest};
 use crate::state::{GatewayState, Seat};
@@ -18,17 +19,20 @@ use http::HeaderMap;
 use http::header::{UPGRADE, USER_AGENT};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// `Retry-After` for Argo CD's cache, which otherwise repeats a list or a watch of every kind once per second.
 const ARGOCD_RETRY_SECONDS: u32 = 180;
 /// Time after the start of a sleep during which Argo CD's lists fail at once. It may be filling its cache, and holds a
 /// lock for that, on which the workers of all its clusters can end up waiting.
 const ARGOCD_LIST_GRACE: Duration = Duration::from_secs(10);
+/// Interval at which one of a tenant cluster's held requests checks whether its silent host is back or was replaced.
+const SILENCE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A request that must wait until its tenant cluster is ready.
 pub(super) struct Hold {
     tenant: Arc<TrackedTenant>,
+    /// The host that was found for the request.
+    host: String,
     /// `None` if the request may wait for a wake, but not cause one.
     waker: Option<WakeRequest>,
 }
@@ -63,6 +67,7 @@ fn track(tenant: Arc<TrackedTenant>, request: &sleep::Request<'_>, key: &str, he
         tenant,
         activity: counts.then(|| request.info()),
         stream,
+        is_probe: request.is_probe(),
     }
 }
 
@@ -142,7 +147,7 @@ pub(super) async fn check(
     if identity.ignores_activity {
         tracked.activity = None;
     }
-    let hold = hold_or_wake(state, &tracked, &request, &identity.key).await?;
+    let hold = hold_or_wake(state, &tracked, host, &request, &identity.key).await?;
     Ok((Some(tracked), hold))
 }
 
@@ -159,7 +164,7 @@ pub(super) async fn check_certificate(
     let tenant = state.sleep.tenant_on(InstanceKind::Tenant, project, name, host).await?;
     let request = attributes(principal, info, headers);
     let tracked = track(tenant, &request, "", headers);
-    let hold = hold_or_wake(state, &tracked, &request, "").await?;
+    let hold = hold_or_wake(state, &tracked, host, &request, "").await?;
     Ok((tracked, hold))
 }
 
@@ -167,14 +172,15 @@ pub(super) async fn check_certificate(
 async fn hold_or_wake(
     state: &GatewayState,
     tracked: &TrackedRequest,
+    host: &str,
     request: &sleep::Request<'_>,
     key: &str,
 ) -> ApiResult<Option<Hold>> {
     let tenant = Arc::clone(&tracked.tenant);
     require_data(&tenant)?;
 
-    let current = tenant.state();
-    if !current.is_asleep() && (!current.is_starting() || request.is_probe()) {
+    let can_forward = tracked.is_probe || Availability::of(state, &tenant, host).verdict() == Verdict::Forward;
+    if can_forward && !tenant.state().is_asleep() {
         tracked.note_activity(state.deps.clock.wall());
         return Ok(None);
     }
@@ -185,7 +191,11 @@ async fn hold_or_wake(
         client: client_digest(key, request.client),
         activity,
     });
-    let hold = Hold { tenant, waker };
+    let hold = Hold {
+        tenant,
+        host: host.to_owned(),
+        waker,
+    };
     if hold.denial(state).is_some() && hold.waker.is_some() {
         // The user may just have woken it through another server. Without a quorum, the replica decides.
         if let Err(error) = state.sleep.refresh(&hold.tenant).boxed().await {
@@ -203,7 +213,7 @@ async fn hold_or_wake(
 }
 
 /// Checks a request with a service account token. Only the tenant cluster can tell whether the token is still valid,
-/// so it never wakes it, and is activity only if the tenant cluster accepts it. It is held during a change of host.
+/// so it never wakes it, and is activity only if the tenant cluster accepts it. It waits for a host like any other.
 pub(super) async fn check_token(
     state: &GatewayState,
     project: &str,
@@ -221,11 +231,27 @@ pub(super) async fn check_token(
         let status = reject_passive(state, &tenant, "service account tokens never wake it");
         return Err(back_off(status, &request, asleep_for(state, &tenant)));
     }
-    let hold = (tenant.state().is_moving && !request.is_probe()).then(|| Hold {
-        tenant: Arc::clone(&tenant),
+
+    let tracked = track(tenant, &request, "", headers);
+    let hold = hold_for_host(state, &tracked, host);
+    Ok((tracked, hold))
+}
+
+/// Returns a hold if `host` is silent or has been replaced, or if the tenant cluster is starting after a change of
+/// host. The request must have had no effect.
+pub(super) fn hold_for_host(state: &GatewayState, tracked: &TrackedRequest, host: &str) -> Option<Hold> {
+    let tenant = &tracked.tenant;
+    let current = tenant.state();
+    if tracked.is_probe || current.is_asleep() {
+        return None;
+    }
+
+    let must_wait = current.is_moving || current.has_left(host) || Availability::of(state, tenant, host).is_silent;
+    must_wait.then(|| Hold {
+        tenant: Arc::clone(tenant),
+        host: host.to_owned(),
         waker: None,
-    });
-    Ok((track(tenant, &request, "", headers), hold))
+    })
 }
 
 impl Hold {
@@ -243,13 +269,8 @@ impl Hold {
     }
 
     /// Wakes the tenant cluster if necessary, and waits until it is ready. Meanwhile the request counts as a stream
-    /// instead of occupying `seat`. Returns a new seat, and a permit to keep until the response arrives.
-    pub(super) async fn wait(
-        self,
-        state: &GatewayState,
-        account: &Account,
-        seat: Seat,
-    ) -> ApiResult<(Seat, Option<OwnedSemaphorePermit>)> {
+    /// instead of occupying `seat`. Returns a new seat.
+    pub(super) async fn wait(self, state: &GatewayState, account: &Account, seat: Option<Seat>) -> ApiResult<Seat> {
         let _stream_permit = state.acquire_stream_permit(account)?;
         drop(seat);
 
@@ -271,7 +292,7 @@ impl Hold {
         let permit = permit.map_err(|_| self.not_ready(state))?.ok();
         let in_flight = state.acquire_in_flight_permit(account)?;
         let seat = state.acquire_seat(&state.proxy_flow, &account.name, 1, in_flight);
-        Ok((seat.await?, permit))
+        Ok(seat.await?.with_resume_permit(permit))
     }
 
     async fn wake(&self, state: &GatewayState) -> ApiResult<()> {
@@ -282,36 +303,52 @@ impl Hold {
                 state.sleep.metrics.rejected.with_label_values(&[reason]).inc();
             })?;
         }
-        let is_settled = |current: &SleepState| !current.is_starting() || current.is_stuck;
-        let current = self.tenant.wait_for(is_settled).await;
-        if current.is_asleep() {
-            // It was put to sleep again. A retry would undo that.
-            let (reason, message) = self.denial(state).unwrap_or(("not-ready", current.message.clone()));
-            return Err(reject(state, &self.tenant, reason, &message));
-        }
-        if current.is_starting() {
-            Err(self.not_ready(state))
-        } else {
-            Ok(())
+
+        self.wait_for_host(state).await
+    }
+
+    /// Waits until the control plane runs on a host that responds. The caller limits the time.
+    async fn wait_for_host(&self, state: &GatewayState) -> ApiResult<()> {
+        let _turn = self.tenant.hold_lock.lock().await;
+        loop {
+            let is_settled = |current: &SleepState| !current.is_starting() || current.is_stuck;
+            let current = self.tenant.wait_for(is_settled).await;
+            if current.is_asleep() {
+                // It was put to sleep again. A retry would undo that.
+                let (reason, message) = self.denial(state).unwrap_or(("not-ready", current.message.clone()));
+                return Err(reject(state, &self.tenant, reason, &message));
+            }
+
+            match Availability::of(state, &self.tenant, &self.host).verdict() {
+                Verdict::Forward => return Ok(()),
+                Verdict::Reject => return Err(self.not_ready(state)),
+                Verdict::Wait => state.deps.clock.sleep(SILENCE_POLL_INTERVAL).await,
+            }
         }
     }
 
-    /// Returns 503 with `Retry-After`. The request was not forwarded.
+    /// Returns 503 with `Retry-After`. The request has had no effect.
     fn not_ready(&self, state: &GatewayState) -> Box<Status> {
         let name = &self.tenant.key.name;
         let current = self.tenant.state();
-        let (reason, activity) = if current.is_moving {
-            ("moving", "moving to another host")
+        let is_silent = Availability::of(state, &self.tenant, &self.host).is_silent;
+        let (reason, problem) = if current.is_moving {
+            ("moving", "is moving to another host".to_owned())
+        } else if is_silent && !current.is_starting() {
+            let host = current.host_or(&self.host);
+            (
+                "host-silent",
+                format!("cannot be reached, because its host {host:?} does not respond"),
+            )
         } else {
-            ("not-ready", "waking")
+            ("not-ready", "is waking".to_owned())
         };
         state.sleep.metrics.rejected.with_label_values(&[reason]).inc();
 
-        let message = format!(
-            "{} {name:?} is {activity}; try again: {}",
-            self.tenant.kind(),
-            current.message
-        );
+        let mut message = format!("{} {name:?} {problem}; try again", self.tenant.kind());
+        if !current.message.is_empty() {
+            message = format!("{message}: {}", current.message);
+        }
         Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
     }
 }

@@ -49,6 +49,7 @@ pub(crate) struct SleepMetrics {
     pub(crate) held: IntGauge,
     pub(crate) hold_duration: Histogram,
     pub(crate) rejected: IntCounterVec,
+    pub(crate) repeated: IntCounter,
     wakes: IntCounter,
     records: IntCounter,
 }
@@ -57,17 +58,21 @@ impl SleepMetrics {
     fn new(registry: &Registry) -> Self {
         let held = gauge(
             "hanse_gateway_held_requests",
-            "Number of requests that wait for a tenant cluster to wake or to start on a new host.",
+            "Number of requests that wait for a tenant cluster to wake, or for a host that can serve it.",
         );
         let hold_duration = histogram(
             "hanse_gateway_hold_duration_seconds",
-            "Time for which requests waited for a tenant cluster to wake or to start on a new host.",
+            "Time for which requests waited for a tenant cluster to wake, or for a host that can serve it.",
             vec![0.5, 1.0, 2.0, 3.0, 5.0, 7.5, 10.0, 15.0, 20.0, 30.0],
         );
         let rejected = counter_vec(
             "hanse_gateway_sleep_rejections_total",
             "Number of requests rejected because their tenant cluster is asleep or did not become ready.",
             &["reason"],
+        );
+        let repeated = counter(
+            "hanse_gateway_repeated_requests_total",
+            "Number of requests that were held and sent again, because their host was lost or replaced.",
         );
         let wakes = counter(
             "hanse_gateway_wakes_total",
@@ -82,6 +87,7 @@ impl SleepMetrics {
             held: register(registry, held),
             hold_duration: register(registry, hold_duration),
             rejected: register(registry, rejected),
+            repeated: register(registry, repeated),
             wakes: register(registry, wakes),
             records: register(registry, records),
         }

@@ -99,6 +99,16 @@ impl SleepState {
         self.sleep.is_waking() || self.is_moving
     }
 
+    /// Returns its host, or `located` if the status names none.
+    pub(crate) fn host_or<'a>(&'a self, located: &'a str) -> &'a str {
+        if self.host.is_empty() { located } else { &self.host }
+    }
+
+    /// Returns true if it was read from a regional registry, which changes its host without the management group.
+    pub(crate) const fn is_regional(&self) -> bool {
+        self.group.is_some()
+    }
+
     /// Returns true if its host is known, and is not `cluster`.
     pub(crate) fn has_left(&self, cluster: &str) -> bool {
         !self.host.is_empty() && self.host != cluster
@@ -138,6 +148,8 @@ pub(crate) struct TrackedTenant {
     usage: Mutex<Usage>,
     /// Held by the one request that is waking it. The value is the last failure, with its monotonic time.
     pub(super) wake_lock: tokio::sync::Mutex<Option<(Duration, Box<Status>)>>,
+    /// Held by the one request that checks whether its host can serve. The other held requests wait behind it.
+    pub(crate) hold_lock: tokio::sync::Mutex<()>,
     /// Held while its registry is looked up, so that an older result cannot replace a newer one.
     pub(super) reload_lock: tokio::sync::Mutex<()>,
 }
@@ -149,6 +161,7 @@ impl TrackedTenant {
             state: watch::Sender::new(Arc::default()),
             usage: Mutex::default(),
             wake_lock: tokio::sync::Mutex::default(),
+            hold_lock: tokio::sync::Mutex::default(),
             reload_lock: tokio::sync::Mutex::default(),
         }
     }
@@ -267,6 +280,8 @@ pub(crate) struct TrackedRequest {
     /// `None` if the request does not count as activity.
     pub(crate) activity: Option<ActivityInfo>,
     pub(crate) stream: StreamKind,
+    /// True for a health check or a request for the version, which must report an outage instead of waiting it out.
+    pub(crate) is_probe: bool,
 }
 
 impl TrackedRequest {
@@ -364,6 +379,7 @@ mod tests {
             tenant: Arc::new(tenant),
             activity: Some(ActivityInfo::default()),
             stream,
+            is_probe: false,
         }
     }
 

@@ -432,6 +432,10 @@ impl AgentHub for Hub {
             .activity(inner.datagrams_received(), inner.deps.clock.mono())
     }
 
+    fn is_silent(&self, cluster: &str) -> bool {
+        !self.has_way_to(cluster) || !self.is_heard(cluster)
+    }
+
     fn changes(&self) -> watch::Receiver<u64> {
         self.inner.changes.subscribe()
     }

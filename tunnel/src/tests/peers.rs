@@ -62,7 +62,7 @@ impl Setup {
     }
 
     async fn assert_unreachable(&self) {
-        assert!(self.near.hub.reachable().is_empty());
+        assert!(self.near.hub.reachable().is_empty() && self.near.hub.is_silent("eu"));
         assert!(matches!(self.get("/").await, Err(TunnelError::NotConnected { .. })));
     }
 }
@@ -89,6 +89,7 @@ async fn bodies_upgrades_and_liveness_are_relayed() {
     assert!(hub.sessions().is_empty() && hub.has_relay("eu"));
     let before = hub.activity();
     eventually("activity", async || hub.activity() != before).await.unwrap();
+    eventually("a keep-alive", async || !hub.is_silent("eu")).await.unwrap();
     let Ok(UpgradeOutcome::Switched { mut io, .. }) = soon("101", hub.upgrade("eu", request("/switch"))).await else {
         panic!("the protocol was not switched");
     };

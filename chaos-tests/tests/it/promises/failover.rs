@@ -1,15 +1,21 @@
-//! Kills the region of a tenant cluster, which must then serve from another region, and moves it back under load.
+//! Kills the region of a tenant cluster, which must then serve from another region without a failed read, and moves it
+//! back under load.
 
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use hanse_e2e::Installation;
+use hanse_testkit::TIMEOUT;
 use hanse_testkit::blocking::eventually;
+use http_body_util::BodyExt as _;
 use serde_json::Value;
 use std::time::Instant;
 
 /// Number of acknowledged writes before and after the move.
 const ACKS: usize = 20;
+/// Number of reads that are sent at each step of the region's death.
+const READS: usize = 5;
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 fn placement(installation: &Installation) -> Result<Value> {
     Ok(installation.json("get work")?["status"]["placement"].take())
@@ -32,6 +38,55 @@ fn wait_for_no_processes(installation: &Installation, region: &str) -> Result<()
     })
 }
 
+async fn get(client: &kube::Client, path: &str) -> Result<http::Response<kube::client::Body>> {
+    let request = http::Request::get(path).body(kube::client::Body::empty())?;
+    Ok(client.send(request).await?)
+}
+
+/// Reads an object, and fails at the first error. The exception is a busy machine, on which the start of the new
+/// control plane can outlast the gateway's hold.
+async fn read(client: kube::Client) -> Result<()> {
+    loop {
+        let response = get(&client, &format!("{CONFIG_MAPS}/a")).await?;
+        let status = response.status();
+        let body = response.into_body().collect().await?.to_bytes();
+        if status.is_success() {
+            return Ok(());
+        }
+
+        let text = String::from_utf8_lossy(&body);
+        ensure!(
+            status == 503 && text.contains("is moving to another host"),
+            "{status}: {text}"
+        );
+    }
+}
+
+/// Kills the agent of `us`, and then its whole region. No read may fail, and an open watch must end without an error.
+async fn kill_region_under_reads(installation: &Installation, context: &str) -> Result<()> {
+    let client = installation.client(&format!("{context}_eu")).await?;
+    let watch = get(&client, &format!("{CONFIG_MAPS}?watch=1")).await?;
+    ensure!(watch.status() == 200, "{}", watch.status());
+    let spawn_reads = || Vec::from_iter((0..READS).map(|_| tokio::spawn(read(client.clone()))));
+
+    // The gateway has not noticed the silence yet, so it sends the first reads into the dead agent's session.
+    installation.process("agent", "us")?.kill()?;
+    let mut reads = spawn_reads();
+    installation.hanse("kill us")?;
+    reads.extend(spawn_reads());
+
+    let ended = tokio::time::timeout(TIMEOUT, watch.into_body().collect()).await;
+    ended
+        .context("the watch did not end")?
+        .context("the watch was aborted")?;
+    for task in reads {
+        tokio::time::timeout(TIMEOUT, task)
+            .await
+            .context("a read did not end")???;
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tenant_fails_over_and_moves_back_without_losing_a_write() -> Result<()> {
     let installation = Installation::up()?;
@@ -41,8 +96,8 @@ async fn tenant_fails_over_and_moves_back_without_losing_a_write() -> Result<()>
     }
     let before = objects(&installation, &context)?;
 
-    installation.hanse("kill us")?;
     let killed_at = Instant::now();
+    kill_region_under_reads(&installation, &context).await?;
     let after = eventually("the tenant in another region", || objects(&installation, &context))?;
     println!(
         "region killed: its tenant serves from another region after {:.1?}",

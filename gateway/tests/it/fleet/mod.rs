@@ -4,6 +4,7 @@ pub(crate) mod agents;
 pub(crate) mod autonomy;
 pub(crate) mod backup;
 pub(crate) mod drills;
+mod host_loss;
 pub(crate) mod placement;
 pub(crate) mod revocations;
 pub(crate) mod server_watches;

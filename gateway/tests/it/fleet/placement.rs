@@ -89,7 +89,7 @@ pub(super) async fn edit(fixture: &Fixture, kind: &KindName, name: &str, change:
 }
 
 /// Gives `demo` a new host, on which it is not ready yet.
-async fn change_host(fixture: &Fixture, to: &str) {
+pub(super) async fn change_host(fixture: &Fixture, to: &str) {
     let key = |kind: &KindName| ObjectKey::new(kind, "p-default", "demo");
     let placement = json!({ "cluster": to, "history": [{ "reason": "Move", "to": to }] });
     eventually("the host to be changed", async || {
@@ -504,7 +504,7 @@ async fn held_request_may_be_retried_if_the_new_host_is_slow() {
 
 #[tokio::test]
 async fn requests_to_the_previous_host_are_ended() {
-    let fixture = start(|_| {}).await;
+    let fixture = start(|deps| deps.limits.wake = Duration::from_millis(50)).await;
     let admin = fixture.admin();
     let pods = format!("{DEMO}/api/v1/namespaces/a/pods");
     let _feed = streaming_response(&fixture);
@@ -521,7 +521,8 @@ async fn requests_to_the_previous_host_are_ended() {
     };
     let (read, write, ()) = tokio::join!(admin.get(&pods), admin.post(&pods, &body), moved);
     soon(watch.into_body().collect()).await.expect("a watch ends cleanly");
-    assert_rejected(&read, 503, "has moved");
+    // The read has waited for the new host, which never becomes ready.
+    assert_rejected(&read, 503, "moving to another host");
     assert!(read.headers.contains_key("retry-after"));
     assert_rejected(&write, 504, "may have been applied");
     assert!(

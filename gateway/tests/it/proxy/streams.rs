@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-fn lost() -> TunnelError {
+pub fn lost() -> TunnelError {
     TunnelError::Lost {
         peer: "agent eu".into(),
         reason: "gone".into(),
@@ -156,7 +156,7 @@ async fn possibly_delivered_request_is_retried_only_if_safe() {
 }
 
 #[tokio::test]
-async fn disconnected_agent_returns_503() {
+async fn probe_does_not_wait_for_a_disconnected_agent() {
     let fixture = Fixture::start().await;
     fixture.hub.disconnect("eu");
     let response = fixture.admin().get(&format!("{DEMO}/version")).await;

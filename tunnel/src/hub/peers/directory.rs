@@ -153,6 +153,16 @@ impl Directory {
         self.handovers.get(cluster).is_some_and(|deadline| now < *deadline)
     }
 
+    /// Returns the time since any server last heard the agent of `cluster`, or `None` if none listens to it.
+    /// `received` is the current number of datagrams on this server's store connections with it.
+    pub(super) fn silence(&self, cluster: &str, received: Option<u64>, now: Duration) -> Option<Duration> {
+        // A late sample must not look like silence.
+        if received.is_some_and(|count| self.received.get(cluster) != Some(&count)) {
+            return Some(Duration::ZERO);
+        }
+        self.heard_at.get(cluster).map(|at| now.saturating_sub(*at))
+    }
+
     /// Takes a sample of the datagrams `received` on this server's store connections. Returns a number for each agent
     /// that changes when any server hears it, but not when one of its connections ends.
     pub(super) fn activity(&mut self, received: BTreeMap<String, u64>, now: Duration) -> BTreeMap<String, u64> {
@@ -215,6 +225,21 @@ mod tests {
         assert_eq!(holders(&directory, 9 * SECOND), ["s2"]);
         directory.apply("s2", Announcement::between(&agents, &Agents::new(), false), 9 * SECOND);
         assert!(directory.activity(BTreeMap::new(), 9 * SECOND).is_empty());
+    }
+
+    #[test]
+    fn silence_lasts_until_any_server_hears_the_agent() {
+        let mut directory = Directory::default();
+        assert_eq!(directory.silence("eu", None, SECOND), None);
+        assert_eq!(directory.silence("eu", Some(7), SECOND), Some(Duration::ZERO));
+
+        directory.activity([("eu".to_owned(), 7)].into(), SECOND);
+        assert_eq!(directory.silence("eu", Some(7), 4 * SECOND), Some(3 * SECOND));
+        assert_eq!(directory.silence("eu", Some(8), 4 * SECOND), Some(Duration::ZERO));
+
+        directory.apply("s2", first(&eu(true, true)), 3 * SECOND);
+        assert_eq!(directory.silence("eu", Some(7), 4 * SECOND), Some(SECOND));
+        assert_eq!(directory.silence("eu", None, 4 * SECOND), Some(SECOND));
     }
 
     #[test]

@@ -5,11 +5,13 @@ use super::directory::Presence;
 use crate::error::{DialError, TunnelError};
 use crate::exchange::client;
 use crate::frame::Kind;
-use crate::hub::replicas::Recipient;
+use crate::hub::replicas::{AgentSessions, Recipient};
 use crate::hub::{Hub, PRIORITY_INTERACTIVE};
+use crate::identity::Protocol;
 use crate::interface::{Body, TunnelIo, UpgradeOutcome};
 use crate::quic::Conn;
 use crate::relay;
+use crate::settings::suspect_after;
 use crate::wire::{self, DialHead, RequestHead};
 use bytes::BytesMut;
 use std::collections::BTreeSet;
@@ -40,6 +42,32 @@ impl Hub {
             .sessions()
             .filter(|(cluster, agent)| self.accepts(cluster, agent));
         accepted.map(|(cluster, _)| cluster.clone()).collect()
+    }
+
+    /// Returns false if neither this server nor a relay has a session for requests to the agent of `cluster`.
+    pub(in crate::hub) fn has_way_to(&self, cluster: &str) -> bool {
+        let own = self.best_session(cluster, Recipient::Any);
+        !matches!(own, Err(TunnelError::NotConnected { .. })) || self.best_relay(cluster, Recipient::Any).is_some()
+    }
+
+    /// Returns true if any server has recently received a keep-alive from the agent of `cluster`.
+    pub(in crate::hub) fn is_heard(&self, cluster: &str) -> bool {
+        let inner = &self.inner;
+        let (received, rtt) = {
+            let sessions = inner.sessions.read();
+            let agent = sessions.get(cluster);
+            let stores = agent.into_iter().flat_map(|agent| agent.of(Protocol::Store));
+            let rtt = stores.map(|store| store.conn.rtt()).max();
+            (agent.and_then(AgentSessions::datagrams), rtt.unwrap_or_default())
+        };
+
+        let limit = suspect_after(inner.settings.suspect_after, inner.settings.store.keep_alive, rtt);
+        let silence = inner
+            .peers
+            .directory
+            .read()
+            .silence(cluster, received, inner.deps.clock.mono());
+        silence.is_some_and(|silence| silence < limit)
     }
 
     /// Returns true if another server would relay a request to the agent of `cluster`.
