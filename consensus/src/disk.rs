@@ -11,7 +11,7 @@
 
 use crate::codec::pb;
 use crate::transport::peers::Peers;
-use crate::transport::status::fetch_statuses;
+use crate::transport::status::ping_all;
 use crate::types::{GroupId, Member, NodeId, quorum};
 use hanse_base::BoxError;
 use hanse_telemetry::metrics::{MetricFamily, gauge_value};
@@ -309,7 +309,7 @@ impl DiskMonitor {
             }
 
             let (members, voters) = members();
-            let mut replies = fetch_statuses(peers, &members).await;
+            let mut replies = ping_all(peers, &members).await;
             replies.push(own_status());
             self.refresh_named(&named, &replies);
             replies.pop();

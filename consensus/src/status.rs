@@ -80,8 +80,28 @@ impl LocalStatus {
         groups
     }
 
-    /// Returns this server's current status.
+    /// Returns this server's full status.
     pub(crate) fn reply(&self) -> pb::StatusReply {
+        pb::StatusReply {
+            extra: self.extra.get().map(|extra| extra().into()).unwrap_or_default(),
+            ..self.reply_without_extra()
+        }
+    }
+
+    /// Returns the response to a ping. Of each group, it has only this server's own role and progress.
+    pub(crate) fn ping_reply(&self) -> pb::StatusReply {
+        let mut reply = self.reply_without_extra();
+        for status in &mut reply.groups {
+            status.membership = None;
+            status.membership_committed_at = None;
+            status.matched.clear();
+            status.peer_positions.clear();
+        }
+        reply
+    }
+
+    /// Returns the status of the consensus layer, without asking the server's other components for theirs.
+    pub(crate) fn reply_without_extra(&self) -> pb::StatusReply {
         pb::StatusReply {
             id: self.id,
             format: hanse_base::format::VERSION,
@@ -93,7 +113,6 @@ impl LocalStatus {
                 .iter()
                 .map(|replica| group_status(replica))
                 .collect(),
-            extra: self.extra.get().map(|extra| extra().into()).unwrap_or_default(),
             removed: self.removed().into_iter().collect(),
             feature_level: supported_level(),
             free_bytes: self.disk_monitor.reported_free(),

@@ -5,7 +5,7 @@
 
 use crate::group::Group;
 use crate::transport::peers::TrafficClass;
-use crate::transport::status::fetch_status;
+use crate::transport::status::ping;
 use hanse_base::BoxError;
 use hanse_base::clock::timeout;
 use openraft::async_runtime::WatchReceiver;
@@ -39,8 +39,7 @@ async fn ping_voters(management: &Group) {
     let others = members.voter_ids().filter(|id| *id != management.me);
     let infos = others.filter_map(|id| Some((id, members.get_node(&id)?)));
     let pings = infos.flat_map(|(id, info)| {
-        [TrafficClass::Control, TrafficClass::Bulk]
-            .map(|class| fetch_status(&management.peers, id, &info.member, class))
+        [TrafficClass::Control, TrafficClass::Bulk].map(|class| ping(&management.peers, id, &info.member, class))
     });
     // Failures are ignored. The next interval retries them.
     futures::future::join_all(pings).await;

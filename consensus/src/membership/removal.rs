@@ -4,9 +4,11 @@ use crate::error::ConsensusError;
 use crate::group::Group;
 use crate::recovery::startup_check::is_fully_removed;
 use crate::status::LocalStatus;
-use crate::transport::status::fetch_statuses;
+use crate::transport::status::{fetch_statuses, ping_all};
+use crate::types::{Member, NodeId};
 use hanse_base::BoxError;
 use hanse_base::clock::timeout;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -28,13 +30,9 @@ pub(crate) async fn watch_removal(
         round += 1;
         let infos = group.applied_membership.borrow().membership.clone();
         let members = infos.nodes().map(|(id, info)| (*id, info.member.clone())).collect();
-        if !group.has_leader() || round.is_multiple_of(INTERVALS_WITH_LEADER) {
-            let mut replies = fetch_statuses(&group.peers, &members).await;
-            let groups = local_status.mirrored_groups(&replies);
-            replies.push(local_status.reply());
-            if is_fully_removed(group.me, groups, &replies) {
-                return Err(Box::new(ConsensusError::Removed { id: group.me }));
-            }
+        let is_due = !group.has_leader() || round.is_multiple_of(INTERVALS_WITH_LEADER);
+        if is_due && has_left(&local_status, &group, &members).await {
+            return Err(Box::new(ConsensusError::Removed { id: group.me }));
         }
 
         let clock = group.clock();
@@ -45,4 +43,19 @@ pub(crate) async fn watch_removal(
             return Ok(());
         }
     }
+}
+
+/// Returns true if this server was removed, and no group needs its vote any longer.
+async fn has_left(local_status: &LocalStatus, group: &Group, members: &BTreeMap<NodeId, Member>) -> bool {
+    let pings = ping_all(&group.peers, members).await;
+    let is_reported = pings.iter().any(|reply| reply.removed.contains(&group.me));
+    if !is_reported && !local_status.removed().contains(&group.me) {
+        return false;
+    }
+
+    // Only the full status has the memberships.
+    let mut replies = fetch_statuses(&group.peers, members).await;
+    let groups = local_status.mirrored_groups(&replies);
+    replies.push(local_status.reply_without_extra());
+    is_fully_removed(group.me, groups, &replies)
 }

@@ -381,7 +381,7 @@ impl Node {
             let is_mirror = |group| local_status.replicas.is_mirror(group);
             local_status
                 .disk_monitor
-                .run(peers, members, || local_status.reply(), is_mirror, stop)
+                .run(peers, members, || local_status.reply_without_extra(), is_mirror, stop)
                 .await
         });
     }

@@ -412,8 +412,15 @@ impl Consensus for Service {
             return Ok(Response::new(self.local_status.reply_to_removed()));
         }
         let caller = authorized_caller(&request)?;
-        let mut reply = self.local_status.reply();
-        if let Some(local) = caller.member_keys() {
+        let mut reply = if request.get_ref().is_ping {
+            self.local_status.ping_reply()
+        } else {
+            self.local_status.reply()
+        };
+
+        if let Some(local) = caller.member_keys()
+            && local.digest() != request.get_ref().member_keys_digest
+        {
             reply.member_keys = local.keys.into_iter().collect();
             reply.member_keys_revision = local.revision;
         }

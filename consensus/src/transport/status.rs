@@ -1,4 +1,7 @@
 //! Status requests to other servers.
+//!
+//! The full status grows with the number of servers and agents. Loops that run while nothing happens send pings, and
+//! request the full status only if a ping shows that they need it.
 
 use crate::codec::pb;
 use crate::transport::format::check_status;
@@ -21,9 +24,13 @@ pub(crate) enum StatusError {
     NoResponse,
 }
 
-/// Sends a status request. It fails if the server has another format version, so that this one never joins it.
+/// Requests the full status. It fails if the server has another format version, so that this one never joins it.
 pub(crate) async fn request_status(client: &mut Client) -> tonic::Result<tonic::Response<pb::StatusReply>> {
-    let response = client.status(pb::StatusRequest {}).await;
+    send(client, pb::StatusRequest::default()).await
+}
+
+async fn send(client: &mut Client, request: pb::StatusRequest) -> tonic::Result<tonic::Response<pb::StatusReply>> {
+    let response = client.status(request).await;
     let checked = response.and_then(|response| check_status(response.get_ref()).map(|()| response));
 
     if let Err(status) = &checked
@@ -34,15 +41,41 @@ pub(crate) async fn request_status(client: &mut Client) -> tonic::Result<tonic::
     checked
 }
 
-/// Requests the status of one member, and records the round-trip time of the control connection.
+/// Requests the full status of one member.
 pub(crate) async fn fetch_status(
     peers: &Peers,
     id: NodeId,
     member: &Member,
     class: TrafficClass,
 ) -> Result<pb::StatusReply, StatusError> {
+    exchange(peers, id, member, class, pb::StatusRequest::default()).await
+}
+
+/// Requests one member's status without the memberships, the progress of other members, and the full `extra`.
+pub(crate) async fn ping(
+    peers: &Peers,
+    id: NodeId,
+    member: &Member,
+    class: TrafficClass,
+) -> Result<pb::StatusReply, StatusError> {
+    let keys = peers.revoked().peer_keys();
+    let request = pb::StatusRequest {
+        is_ping: true,
+        member_keys_digest: keys.map(|keys| keys.local().digest()).unwrap_or_default(),
+    };
+    exchange(peers, id, member, class, request).await
+}
+
+/// Sends `request` to one member, and records the round-trip time of the control connection.
+async fn exchange(
+    peers: &Peers,
+    id: NodeId,
+    member: &Member,
+    class: TrafficClass,
+    request: pb::StatusRequest,
+) -> Result<pb::StatusReply, StatusError> {
     let mut client = peers.client(id, member, class).map_err(|_| StatusError::NoResponse)?;
-    let call = request_status(&mut client);
+    let call = send(&mut client, request);
     let limit = peers.round_trips().timeout(Some(id), peers.settings().status_timeout);
 
     let start = peers.clock().mono();
@@ -98,4 +131,15 @@ pub(crate) async fn fetch_all_statuses(
 pub(crate) async fn fetch_statuses(peers: &Peers, members: &BTreeMap<NodeId, Member>) -> Vec<pb::StatusReply> {
     let responses = fetch_all_statuses(peers, members).await;
     responses.into_iter().filter_map(|(_, reply)| reply).collect()
+}
+
+/// Pings all `members` except this server, concurrently, and returns the responses that arrived.
+pub(crate) async fn ping_all(peers: &Peers, members: &BTreeMap<NodeId, Member>) -> Vec<pb::StatusReply> {
+    let calls: FuturesUnordered<_> = members
+        .iter()
+        .filter(|(id, _)| **id != peers.me())
+        .map(|(id, member)| ping(peers, *id, member, TrafficClass::Control))
+        .collect();
+    let responses: Vec<_> = calls.collect().await;
+    responses.into_iter().filter_map(Result::ok).collect()
 }

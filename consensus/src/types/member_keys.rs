@@ -6,6 +6,7 @@
 //! A lagging member may not have the key of the leader, from which it would have to learn that key. So it also accepts
 //! the keys in a newer list that a member it already trusts has sent in a status response.
 
+use hanse_crypto::pki::sha256_hex;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,6 +28,12 @@ pub struct MemberKeys {
 }
 
 impl MemberKeys {
+    /// Returns a digest of the names and keys. A member learns nothing from a list with the digest of its own.
+    pub fn digest(&self) -> String {
+        let lines = String::from_iter(self.keys.iter().map(|(name, key)| format!("{name} {key}\n")));
+        sha256_hex(lines.as_bytes())
+    }
+
     fn accepts(&self, name: &str, key: &str) -> bool {
         self.keys.get(name).is_some_and(|pinned| pinned == key) || self.unpinned.contains(name)
     }

@@ -53,7 +53,7 @@ async fn only_server_certificates_from_the_ca_are_accepted() {
         async move {
             let name = name.to_owned();
             client(&tls, &Member { name, address })
-                .status(pb::StatusRequest {})
+                .status(pb::StatusRequest::default())
                 .await
                 .ok()
                 .map(|reply| reply.into_inner().name)
@@ -101,7 +101,11 @@ async fn revoked_key_is_rejected_on_new_and_existing_connections() {
         let vote = rejected.vote(pb::VoteRequest::default()).await.unwrap_err();
         assert_eq!(vote.code(), tonic::Code::PermissionDenied, "{vote:?}");
         // Status requests still work, so that the server can learn of its removal.
-        let reply = rejected.status(pb::StatusRequest {}).await.unwrap().into_inner();
+        let reply = rejected
+            .status(pb::StatusRequest::default())
+            .await
+            .unwrap()
+            .into_inner();
         let members = &reply.groups[0].membership.as_ref().unwrap().members;
         assert!(reply.version.is_empty() && members[&1].address.is_empty(), "{reply:?}");
     }
@@ -123,7 +127,7 @@ async fn assert_every_call_is_denied(mut client: ConsensusClient<Channel>) {
             .await
             .map(drop),
         client.transfer_leader(pb::TransferRequest::default()).await.map(drop),
-        client.status(pb::StatusRequest {}).await.map(drop),
+        client.status(pb::StatusRequest::default()).await.map(drop),
         client.change(pb::ChangeRequest::default()).await.map(drop),
         client.rejoin(pb::RejoinRequest::default()).await.map(drop),
     ];
@@ -135,6 +139,38 @@ fn pinned(keys: &PeerKeys) -> Settings {
     Settings {
         peer_keys: Some(keys.clone()),
         ..patient()
+    }
+}
+
+#[tokio::test]
+async fn ping_has_no_details_and_has_the_member_keys_only_if_they_differ() {
+    let keys = PeerKeys::new(MemberKeys::default());
+    let cluster = Cluster::start(1, false, pinned(&keys)).await;
+    let node = &cluster.processes[&1].node;
+    node.set_status_extra(|| vec![0; 10_000]);
+
+    let pem = leaf(&cluster.ca, "hanse://server/x");
+    let accepted = MemberKeys {
+        keys: [("x".to_owned(), key_of(&pem))].into(),
+        ..MemberKeys::default()
+    };
+    keys.set(accepted.clone());
+    let mut member = client(&Tls::new(&pem, "x").unwrap(), &cluster.machines[&1].member);
+
+    let full = member.status(pb::StatusRequest::default()).await.unwrap().into_inner();
+    assert_eq!(full.extra.len(), 10_000);
+    assert_eq!(full.member_keys.len(), 1);
+
+    for (known, sent_keys) in [(accepted, 0), (MemberKeys::default(), 1)] {
+        let request = pb::StatusRequest {
+            is_ping: true,
+            member_keys_digest: known.digest(),
+        };
+        let reply = member.status(request).await.unwrap().into_inner();
+        assert_eq!(reply.member_keys.len(), sent_keys);
+        assert!(reply.extra.is_empty());
+        assert_eq!(reply.groups.len(), full.groups.len());
+        assert!(reply.groups.iter().all(|group| group.membership.is_none()));
     }
 }
 
@@ -173,13 +209,13 @@ async fn outgoing_connection_ends_when_the_peer_has_another_key_than_the_member(
     });
     let tls = Tls::from_settings(&pinned(&keys), &leaf(&cluster.ca, "hanse://server/x"), "x").unwrap();
     let mut open = client(&tls, &cluster.machines[&1].member);
-    open.status(pb::StatusRequest {}).await.unwrap();
+    open.status(pb::StatusRequest::default()).await.unwrap();
     keys.set(MemberKeys {
         keys: [("s1".to_owned(), "another".to_owned())].into(),
         ..MemberKeys::default()
     });
     for mut rejected in [open, client(&tls, &cluster.machines[&1].member)] {
-        rejected.status(pb::StatusRequest {}).await.unwrap_err();
+        rejected.status(pb::StatusRequest::default()).await.unwrap_err();
     }
 }
 

@@ -43,7 +43,7 @@ async fn check_forged_servers_are_denied(installation: &Installation) -> Result<
         let outcomes = [
             client.change(pb::ChangeRequest::default()).await.map(drop),
             client.forward(futures::stream::empty()).await.map(drop),
-            client.status(pb::StatusRequest {}).await.map(drop),
+            client.status(pb::StatusRequest::default()).await.map(drop),
         ];
         for outcome in outcomes {
             let code = outcome.err().map(|status| status.code());
