@@ -25,6 +25,7 @@ pub(crate) struct LocalStatus {
     /// Open once this server participates in Raft.
     pub(crate) gate: StartupGate,
     extra: OnceLock<ExtraStatusFn>,
+    ping_extra: OnceLock<ExtraStatusFn>,
     pub(crate) disk_monitor: Arc<DiskMonitor>,
 }
 
@@ -50,6 +51,7 @@ impl LocalStatus {
             replicas,
             gate,
             extra: OnceLock::new(),
+            ping_extra: OnceLock::new(),
             disk_monitor,
         }
     }
@@ -61,6 +63,10 @@ impl LocalStatus {
 
     pub(crate) fn set_extra(&self, extra: impl Fn() -> Vec<u8> + Send + Sync + 'static) {
         self.extra.get_or_init(|| Box::new(extra));
+    }
+
+    pub(crate) fn set_ping_extra(&self, extra: impl Fn() -> Vec<u8> + Send + Sync + 'static) {
+        self.ping_extra.get_or_init(|| Box::new(extra));
     }
 
     /// Returns the IDs removed from the management group, as applied on this server.
@@ -91,6 +97,8 @@ impl LocalStatus {
     /// Returns the response to a ping. Of each group, it has only this server's own role and progress.
     pub(crate) fn ping_reply(&self) -> pb::StatusReply {
         let mut reply = self.reply_without_extra();
+        reply.extra = self.ping_extra.get().map(|extra| extra().into()).unwrap_or_default();
+
         for status in &mut reply.groups {
             status.membership = None;
             status.membership_committed_at = None;
@@ -163,7 +171,8 @@ pub struct MemberStatus {
     pub version: String,
     /// Its progress in each group. Empty if it did not respond.
     pub groups: Vec<GroupProgress>,
-    /// Opaque status of the server's other components. See [`crate::Node::set_status_extra`].
+    /// Opaque status of the server's other components. See [`crate::Node::set_status_extra`] and
+    /// [`crate::Node::set_ping_extra`].
     pub extra: Vec<u8>,
 }
 

@@ -13,6 +13,7 @@
 //! - [`kit`] exports the keys and settings that a restore needs.
 //! - [`readiness`] decides when a started server may receive traffic.
 //! - [`status`], [`diagnostics`] and `metrics` report to `hanse status`, `hanse doctor` and Prometheus.
+//! - `ping` tells other servers when they need this one's full status.
 //! - `drill` isolates a region for a drill, and measures what the other regions serve meanwhile.
 //! - `api_server`, `argocd` and `snapshots` connect controllers to the gateway, the tunnel and the storage.
 //! - `gateway_settings` configures the gateway. `outbound` lists the addresses that members' URLs must not reach.
@@ -39,6 +40,7 @@ pub mod kit;
 pub mod membership;
 mod metrics;
 mod outbound;
+mod ping;
 pub mod readiness;
 mod regional;
 pub mod relay;

@@ -465,13 +465,13 @@ impl<'a> Startup<'a> {
         status::report_extra(
             self.node,
             Arc::clone(hub) as _,
-            digests,
+            digests.clone(),
             health,
             Arc::clone(self.clock),
             rotation.reporter(Some(Arc::clone(hub))),
         );
 
-        let check = status::watch_settings(self.node.clone(), self.metrics.clone(), Arc::clone(self.clock));
+        let check = status::watch_settings(self.node.clone(), digests, self.metrics.clone(), Arc::clone(self.clock));
         spawn_until_shutdown(self.context, "settings check", check);
 
         let ca_expires = load_certs(&self.secrets.ca_pem).and_then(|mut certs| cert_expiry(&certs.swap_remove(0)));

@@ -6,6 +6,7 @@ use crate::kit::KitService;
 use crate::membership::objects;
 use crate::membership::repair::Offers;
 use crate::membership::shared_settings::{SettingDigests, differing};
+use crate::ping::{self, PingExtra};
 use crate::revocations;
 use async_trait::async_trait;
 use futures::FutureExt;
@@ -257,6 +258,17 @@ pub(crate) fn report_extra(
     clock: SharedClock,
     keyring: impl Fn() -> KeyReport + Send + Sync + 'static,
 ) {
+    let keyring = Arc::new(keyring);
+    let pinged_keyring = Arc::clone(&keyring);
+    let settings_digest = ping::settings_digest(&settings);
+    node.set_ping_extra(move || {
+        let extra = PingExtra {
+            settings_digest: settings_digest.clone(),
+            keyring_generation: pinged_keyring().generation,
+        };
+        serde_json::to_vec(&extra).unwrap_or_default()
+    });
+
     let round_trips = node.round_trips();
     let own = node.clone();
     let totals = SharedTotals::default();
@@ -294,16 +306,26 @@ fn differing_settings(member: &MemberStatus, live: &[MemberStatus]) -> Vec<Strin
     reported(member).map(|own| differing(&own, &all)).unwrap_or_default()
 }
 
+/// Returns the shared settings in which this server differs from the others. `digest` is that of its own.
+async fn own_differing_settings(node: &Node, digest: &str) -> Vec<String> {
+    if ping::all_have_settings(&node.ping_members().await, digest) {
+        return Vec::new();
+    }
+
+    let live = node.cluster_status().await;
+    let own = live.iter().find(|member| member.id == node.id());
+    own.map(|own| differing_settings(own, &live)).unwrap_or_default()
+}
+
 /// Logs and exports the shared settings in which this server differs from the others, until the future is dropped.
-pub(crate) async fn watch_settings(node: Node, registry: Registry, clock: SharedClock) {
+pub(crate) async fn watch_settings(node: Node, own: SettingDigests, registry: Registry, clock: SharedClock) {
+    let digest = ping::settings_digest(&own);
     let help = "Number of shared settings in which this server differs from most of the others";
     let gauge = metrics::register(&registry, metrics::gauge("hanse_server_differing_settings", help));
     let mut previous = Vec::new();
     for check in 0_u64.. {
         clock.sleep(SETTINGS_CHECK_INTERVAL).await;
-        let live = node.cluster_status().await;
-        let own = live.iter().find(|member| member.id == node.id());
-        let settings = own.map(|own| differing_settings(own, &live)).unwrap_or_default();
+        let settings = own_differing_settings(&node, &digest).await;
         gauge.set(i64::try_from(settings.len()).unwrap_or(i64::MAX));
         if !settings.is_empty() && (settings != previous || check.is_multiple_of(CHECKS_PER_LOG)) {
             tracing::error!(

@@ -22,7 +22,7 @@ use crate::status::{LocalStatus, MemberStatus, member_statuses};
 use crate::transport::incoming::Listener;
 use crate::transport::peers::{Peers, TrafficClass};
 use crate::transport::round_trips::RoundTrips;
-use crate::transport::status::fetch_all_statuses;
+use crate::transport::status::{fetch_all_statuses, ping_all};
 use crate::transport::tls::Tls;
 use crate::transport::{MemberStream, calls};
 use crate::types::{ClusterMembership, GROUPS, GroupId, Leadership, Member, MemberInfo, MembershipChange, NodeId};
@@ -360,10 +360,16 @@ impl Node {
         Ok(())
     }
 
-    /// Sets the provider of the opaque data that is included in every status response. Only the first call has an
+    /// Sets the provider of the opaque data that is included in every full status response. Only the first call has an
     /// effect.
     pub fn set_status_extra(&self, extra: impl Fn() -> Vec<u8> + Send + Sync + 'static) {
         self.inner.local_status.set_extra(extra);
+    }
+
+    /// Sets the provider of the opaque data that is included in every response to a ping. It must be small, and cheap
+    /// to produce. Only the first call has an effect.
+    pub fn set_ping_extra(&self, extra: impl Fn() -> Vec<u8> + Send + Sync + 'static) {
+        self.inner.local_status.set_ping_extra(extra);
     }
 
     /// Rejects writes that add data, with etcd's `NOSPACE` error, unless a majority has `limit` bytes free. The reserve
@@ -408,6 +414,16 @@ impl Node {
             .into_iter()
             .collect();
         responses.insert(self.id(), Some(self.inner.local_status.reply()));
+        member_statuses(&members, &responses)
+    }
+
+    /// Like [`Self::cluster_status`], but with the data of [`Self::set_ping_extra`]. Use it for periodic checks.
+    pub async fn ping_members(&self) -> Vec<MemberStatus> {
+        let members = self.members();
+        let mut replies = ping_all(&self.inner.peers, &members).await;
+        replies.push(self.inner.local_status.ping_reply());
+
+        let responses = BTreeMap::from_iter(replies.into_iter().map(|reply| (reply.id, Some(reply))));
         member_statuses(&members, &responses)
     }
 

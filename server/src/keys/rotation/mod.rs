@@ -14,6 +14,7 @@ use super::keyring::{Keyring, SharedKeyring};
 use super::resealing::Resealer;
 use super::secrets::Secrets;
 use crate::changes::Changes;
+use crate::ping;
 use age::pq::Identity;
 use async_trait::async_trait;
 use delivery::Delivery;
@@ -173,6 +174,13 @@ impl KeyRotation {
     }
 
     async fn reconcile(&self) -> Result<(), KeyringError> {
+        // A survey fetches several kilobytes from each peer, and finds work only in these two cases.
+        let keyring = self.keyring.current();
+        let has_next_key = keyring.with_next_key_active().is_some();
+        if !has_next_key && ping::all_have_generation(&self.node.ping_members().await, keyring.generation()) {
+            return Ok(());
+        }
+
         let survey = self.survey().await?;
         match survey.plan() {
             Some(keyring) => self.deliver(&self.objects, &survey, &keyring).await,

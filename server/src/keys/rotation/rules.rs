@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// What a server tells its peers about its keyring.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct KeyReport {
-    pub(super) generation: u64,
+    pub(crate) generation: u64,
     pub(super) digest: String,
     /// Generation of the CAs that the process started with.
     pub(super) loaded_ca_generation: u64,
