@@ -86,6 +86,20 @@ impl SharedSample {
 
 /// Returns all Server objects with their live status.
 pub(crate) async fn servers(node: &Node, objects: &Objects) -> Vec<Server> {
+    describe_servers(node, objects, node.cluster_status()).await
+}
+
+/// Like [`servers`], but from pings. Each status has only the fields `online`, `role`, `address`, `version` and
+/// `groups`.
+pub(crate) async fn pinged_servers(node: &Node, objects: &Objects) -> Vec<Server> {
+    describe_servers(node, objects, node.ping_members()).await
+}
+
+async fn describe_servers(
+    node: &Node,
+    objects: &Objects,
+    live: impl Future<Output = Vec<MemberStatus>>,
+) -> Vec<Server> {
     let registered = objects.api().local().select(|_| true).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot list the servers");
         Vec::new()
@@ -98,7 +112,7 @@ pub(crate) async fn servers(node: &Node, objects: &Objects) -> Vec<Server> {
         Err(error) => tracing::warn!(%error, "cannot list the store groups"),
     }
 
-    let live = node.cluster_status().await;
+    let live = live.await;
     let membership = node.membership();
     let describe = |server: Stored<Server>| with_live_status(server.object, &live, &membership, &mirrored);
     registered.into_iter().map(describe).collect()

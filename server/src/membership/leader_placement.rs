@@ -5,7 +5,7 @@
 //! A write travels to the leader and from there to a majority, so the leader's location determines each region's write
 //! latency.
 
-use crate::status::servers;
+use crate::status::pinged_servers;
 use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::fleet::{MemberRole, RaftGroupName, Region, Server};
 use hanse_base::clock::SharedClock;
@@ -129,7 +129,7 @@ pub(crate) async fn run(node: Node, objects: Objects, clock: SharedClock, region
             continue;
         }
 
-        let servers = servers(&node, &objects).await;
+        let servers = pinged_servers(&node, &objects).await;
         for (group, rule) in led {
             let Some(to) = transfer_target(node.id(), group, &rule, &servers) else {
                 targets.remove(&group);

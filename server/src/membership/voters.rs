@@ -1,6 +1,6 @@
 //! Chooses the servers that vote in the management group, and so in every multi-region store group.
 
-use crate::status::servers;
+use crate::status::pinged_servers;
 use hanse_api::fleet::{MemberRole, Server};
 use hanse_base::clock::SharedClock;
 use hanse_base::supervisor::error_chain;
@@ -85,7 +85,7 @@ pub(crate) async fn run(node: Node, objects: Objects, clock: SharedClock) {
         {
             continue;
         }
-        let mut servers = servers(&node, &objects).await;
+        let mut servers = pinged_servers(&node, &objects).await;
         servers.retain(|server| server.status.role != MemberRole::None);
         // The region of a member is unknown until its Server object has its ID.
         let Some(change) = next_change(&servers).filter(|_| servers.len() == members) else {
