@@ -3,7 +3,7 @@
 use futures::future::{select_all, try_join_all};
 use futures::stream::{BoxStream, StreamExt as _};
 use hanse_api::kinds::KindName;
-use hanse_base::clock::SharedClock;
+use hanse_base::clock::{SharedClock, timeout};
 use hanse_state::objects::{ObjectError, Objects};
 use serde_json::Value;
 use std::time::Duration;
@@ -48,6 +48,23 @@ impl<'a> Changes<'a> {
         self.watches.clear();
         self.clock.sleep(RETRY_INTERVAL).await;
     }
+
+    /// Like [`Self::next`], but waits for at most `limit`. Returns true if the objects must be read again.
+    pub(crate) async fn next_within(&mut self, limit: Duration) -> bool {
+        let clock = self.clock;
+        let has_changed = timeout(clock.as_ref(), limit, self.next()).await.is_ok();
+        has_changed || self.watches.is_empty()
+    }
+
+    /// Waits for all of `interval`. Returns true if the objects must be read again.
+    pub(crate) async fn sleep(&mut self, interval: Duration) -> bool {
+        let end = self.clock.mono() + interval;
+        let must_read = self.next_within(interval).await;
+        if must_read {
+            self.clock.sleep(end.saturating_sub(self.clock.mono())).await;
+        }
+        must_read
+    }
 }
 
 async fn watch(objects: &Objects, kind: &KindName) -> Result<BoxStream<'static, ()>, ObjectError> {
@@ -87,5 +104,13 @@ mod tests {
         objects.commit(creations.into()).await.unwrap();
         changes.next().await;
         assert_eq!(changes.next().now_or_never(), None);
+        assert!(!changes.sleep(Duration::from_millis(1)).await, "nothing has changed");
+
+        let creation = Op::Create {
+            key: ObjectKey::new(&AGENT_KEYS, "", "d"),
+            value: "{}".into(),
+        };
+        objects.commit(vec![creation]).await.unwrap();
+        assert!(changes.next_within(Duration::from_secs(60)).await);
     }
 }

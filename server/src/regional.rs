@@ -11,7 +11,7 @@ use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_consensus::{GroupId, Node};
 use hanse_controller::Regional;
 use hanse_regions::{Hosts, Regions};
-use hanse_state::objects::Objects;
+use hanse_state::objects::{Objects, Stored};
 use hanse_state::{PerGroup, Registries, Store};
 use hanse_telemetry::metrics::{self, MetricFamily, Registry};
 use std::convert::Infallible;
@@ -73,19 +73,25 @@ impl RegionalRegistries<'_> {
         let mut changes = Changes::new(self.management, self.clock, &[STORE_GROUPS]);
         let votes = |group: &StoreGroup| group.spec.is_regional() && group.spec.voters.iter().any(|v| v == self.server);
         loop {
-            let is_idle = match self.management.api().local().select(votes).await {
-                Ok(groups) => {
-                    self.reconcile(&Vec::from_iter(groups.iter().map(|group| &group.object)), &running);
-                    groups.is_empty()
-                }
+            let stored: Vec<Stored<StoreGroup>> = match self.management.api().local().select(votes).await {
+                Ok(stored) => stored,
                 Err(error) => {
                     tracing::warn!(%error, "cannot read the store groups; will retry");
-                    false
+                    changes.next_within(CHECK_INTERVAL).await;
+                    continue;
                 }
             };
-            tokio::select! {
-                () = changes.next() => {}
-                () = self.clock.sleep(CHECK_INTERVAL), if !is_idle => {}
+
+            let groups: Vec<&StoreGroup> = stored.iter().map(|group| &group.object).collect();
+            self.reconcile(&groups, &running);
+            if groups.is_empty() {
+                changes.next().await;
+                continue;
+            }
+
+            // The replicas and their voters are in memory, and have no watch.
+            while !changes.next_within(CHECK_INTERVAL).await {
+                self.reconcile(&groups, &running);
             }
         }
     }

@@ -3,11 +3,12 @@
 //! The keys come from the Server objects of the current members. A copy is kept in a file next to the store, because a
 //! server talks to its peers before the store is open, and after it has lost the store.
 
+use crate::changes::Changes;
 use crate::config::{InitialClusterState, MemberConfig, ServerConfig};
 use crate::error::ServerError;
 use crate::relay::agent_sync::{list_local, server_keys};
 use hanse_api::fleet::RevokedKey;
-use hanse_api::kinds::SERVERS;
+use hanse_api::kinds::{REVOKED_KEYS, SERVERS};
 use hanse_base::clock::SharedClock;
 use hanse_consensus::{Member, MemberKeys, Node, NodeId, PeerKeys};
 use hanse_os::fs::{FileMode, write_atomic};
@@ -22,6 +23,9 @@ use std::time::Duration;
 const FILE: &str = "member-keys.json";
 /// Interval between checks for changes of the membership and the keys.
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
+/// Number of such checks after which unchanged keys are read again. That advances their revision, by which a lagging
+/// member recognizes a newer list also if only the membership has changed.
+const CHECKS_PER_READ: u32 = 20;
 
 /// The members and their keys at one revision of the management group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +128,7 @@ impl MemberKeySync {
     /// Follows the local store until the future is dropped.
     pub(crate) async fn run(mut self, node: Node, clock: SharedClock) {
         let objects = Objects::new(node.management());
+        let mut changes = Changes::new(&objects, &clock, &[SERVERS, REVOKED_KEYS]);
         let mut has_caught_up = false;
         loop {
             let read = read_record(&node, &objects).await;
@@ -136,8 +141,22 @@ impl MemberKeySync {
             self.peer_keys.set(accepted_keys(&self.configured, &self.record));
             if is_behind {
                 has_caught_up |= node.catch_up().await.is_ok();
+                clock.sleep(SYNC_INTERVAL).await;
+            } else {
+                self.wait_for_change(&node, &mut changes).await;
             }
-            clock.sleep(SYNC_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the record must be read again. The membership is in memory, and has no watch.
+    async fn wait_for_change(&self, node: &Node, changes: &mut Changes<'_>) {
+        for _ in 0..CHECKS_PER_READ {
+            if changes.sleep(SYNC_INTERVAL).await
+                || node.member_names() != self.record.members
+                || addresses(node) != self.record.addresses
+            {
+                return;
+            }
         }
     }
 
@@ -166,6 +185,13 @@ impl MemberKeySync {
     }
 }
 
+fn addresses(node: &Node) -> BTreeMap<NodeId, (String, String)> {
+    let members = node.members().into_iter();
+    members
+        .map(|(id, member)| (id, (member.name, member.address)))
+        .collect()
+}
+
 async fn read_record(node: &Node, objects: &Objects) -> Result<KeyRecord, ObjectError> {
     // A removal deletes the Server object and revokes its key in one transaction. In this order, a concurrent one
     // cannot make the server look like a founder without a key.
@@ -174,11 +200,7 @@ async fn read_record(node: &Node, objects: &Objects) -> Result<KeyRecord, Object
     Ok(KeyRecord {
         revision: servers.revision,
         members: node.member_names(),
-        addresses: node
-            .members()
-            .into_iter()
-            .map(|(id, m)| (id, (m.name, m.address)))
-            .collect(),
+        addresses: addresses(node),
         registered: server_keys(&servers),
         revoked: revoked.map(|key| (key.key.name, key.object.spec.server)).collect(),
     })

@@ -5,9 +5,11 @@
 //! A write travels to the leader and from there to a majority, so the leader's location determines each region's write
 //! latency.
 
+use crate::changes::Changes;
 use crate::status::pinged_servers;
 use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::fleet::{MemberRole, RaftGroupName, Region, Server};
+use hanse_api::kinds::{REGIONS, STORE_GROUPS};
 use hanse_base::clock::SharedClock;
 use hanse_base::supervisor::error_chain;
 use hanse_consensus::{GroupId, Node, NodeId};
@@ -91,17 +93,21 @@ fn transfer_target(me: NodeId, group: GroupId, rule: &Rule, servers: &[Server]) 
     least_lag.map(|(_, id)| id)
 }
 
-/// Returns the groups that this server leads although its `region` should not.
-async fn misplaced(node: &Node, objects: &Objects, region: &str) -> Result<BTreeMap<GroupId, Rule>, ObjectError> {
+/// Returns the groups that this server leads.
+fn led_groups(node: &Node) -> Vec<GroupId> {
     let mut led = Vec::from_iter(node.stores().borrow().keys().copied());
     led.retain(|id| node.leadership(*id).is_some_and(|observed| observed.borrow().is_local));
+    led
+}
 
+/// Returns those of the `led` groups that a server in `region` should not lead.
+async fn misplaced(led: &[GroupId], objects: &Objects, region: &str) -> Result<BTreeMap<GroupId, Rule>, ObjectError> {
     let regions = objects.api::<Region>().local().select(|_| true).await?;
     let regions = Vec::from_iter(regions.into_iter().map(|region| region.object));
     let groups = objects.api::<StoreGroup>().local().select(|_| true).await?;
 
     let mut misplaced = BTreeMap::new();
-    for id in led {
+    for &id in led {
         let spec = groups
             .iter()
             .find(|group| group.status.id == id.0 && id != GroupId::MANAGEMENT)
@@ -118,9 +124,19 @@ async fn misplaced(node: &Node, objects: &Objects, region: &str) -> Result<BTree
 /// Moves the leadership of groups away from this server in `region`, until the future is dropped.
 pub(crate) async fn run(node: Node, objects: Objects, clock: SharedClock, region: String) {
     let mut targets: BTreeMap<GroupId, Candidate> = BTreeMap::new();
+    let mut changes = Changes::new(&objects, &clock, &[REGIONS, STORE_GROUPS]);
+    // The groups that this server led at the last check, if that found none of them misplaced.
+    let mut settled: Option<Vec<GroupId>> = None;
     loop {
-        clock.sleep(CHECK_INTERVAL).await;
-        let led = misplaced(&node, &objects, &region).await.unwrap_or_else(|error| {
+        let must_read = changes.sleep(CHECK_INTERVAL).await;
+        let groups = led_groups(&node);
+        if !must_read && settled.as_ref() == Some(&groups) {
+            continue;
+        }
+
+        let found = misplaced(&groups, &objects, &region).await;
+        settled = found.as_ref().is_ok_and(BTreeMap::is_empty).then_some(groups);
+        let led = found.unwrap_or_else(|error| {
             tracing::debug!(error = error_chain(&error), "cannot list the regions and store groups");
             BTreeMap::new()
         });
