@@ -10,6 +10,7 @@ use crate::proxy::egress;
 use crate::tools::KubeTools;
 use hanse_api::fleet::intent::{TenantIntent, TenantPki};
 use hanse_api::name::check_subdomain;
+use hanse_api::tenants::kubernetes_version::Version;
 use hanse_crypto::pki::sha256_hex;
 use hanse_tenant_nodes::{DEFAULT_POD_CIDR, DEFAULT_SERVICE_CIDR};
 use ipnet::IpNet;
@@ -45,6 +46,8 @@ const NO_VOLUME_BINDER: &str = ",-persistentvolume-binder-controller";
 /// Disables the Portworx volume plugin. To reclaim or expand a volume, it sends HTTP requests to the host and to an
 /// address that the tenant chooses, and follows redirects.
 const NO_PORTWORX: &str = "--feature-gates=InTreePluginPortworxUnregister=true";
+/// Disables the estimates of object sizes, for which the API server reads every resource from the store each minute.
+const NO_SIZE_ESTIMATES: &str = "--feature-gates=SizeBasedListCostEstimate=false";
 /// Makes Go collect garbage at 1.5 times the live heap instead of twice. This reduced kube-apiserver from 295 MB to 250
 /// MB, without slowing a tenant's startup.
 const GOGC: &str = "50";
@@ -452,6 +455,12 @@ impl RenderContext<'_> {
             "--requestheader-extra-headers-prefix=X-Remote-Extra-".to_owned(),
             "--profiling=false".to_owned(),
         ];
+
+        // The API server rejects a gate that it lacks or has locked, so add a version only after checking its gates.
+        let version = Version::parse(&self.intent.kubernetes_version);
+        if (Version::parse("1.34.0")..Version::parse("1.37.0")).contains(&version) {
+            args.push(NO_SIZE_ESTIMATES.to_owned());
+        }
 
         if self.intent.private_nodes {
             args.push("--enable-bootstrap-token-auth=true".to_owned());

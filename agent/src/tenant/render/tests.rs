@@ -64,6 +64,21 @@ fn rendered(change: impl FnOnce(&mut TenantIntent, &mut HostInfo, &mut TenantPor
     render(&intent, &host_info, ports).unwrap()
 }
 
+#[test]
+fn size_estimates_are_disabled_only_in_versions_that_allow_it() {
+    for (version, expected) in [
+        ("", false),
+        ("1.33.9", false),
+        ("1.34.0", true),
+        ("1.36.8", true),
+        ("1.37.0", false),
+    ] {
+        let tenant = rendered(|intent, _, _| intent.kubernetes_version = version.into());
+        let args = &tenant.specs[&Component::ApiServer].args;
+        assert_eq!(args.iter().any(|arg| arg == NO_SIZE_ESTIMATES), expected, "{version}");
+    }
+}
+
 fn changed(a: &RenderedTenant, b: &RenderedTenant) -> Vec<Component> {
     let components = Component::ALL.into_iter();
     components
