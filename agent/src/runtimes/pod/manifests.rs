@@ -53,6 +53,12 @@ const LEADER_ELECTION: [&str; 3] = [
     "--leader-elect-renew-deadline=30s",
     "--leader-elect-retry-period=3s",
 ];
+/// The same for one replica, which has no other to take over. Its last attempt at a renewal is 30 s after the first.
+const SINGLE_LEADER_ELECTION: [&str; 3] = [
+    "--leader-elect-lease-duration=50s",
+    "--leader-elect-renew-deadline=38s",
+    "--leader-elect-retry-period=10s",
+];
 
 /// How the Deployment replaces its pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -216,6 +222,7 @@ fn pod_args(intent: &TenantIntent, component: Component) -> Vec<String> {
             "--shutdown-delay-duration=5s".to_owned(),
             "--shutdown-watch-termination-grace-period=5s".to_owned(),
         ],
+        _ if intent.size.replicas == 1 => SINGLE_LEADER_ELECTION.map(str::to_owned).to_vec(),
         _ => LEADER_ELECTION.map(str::to_owned).to_vec(),
     };
     if component == Component::ApiServer && !intent.control_plane.audit_level.is_empty() {
@@ -301,6 +308,19 @@ pub(super) fn network_policy(service: &Service) -> Value {
 mod tests {
     use super::*;
     use hanse_api::fleet::intent::TenantPki;
+
+    #[test]
+    fn single_replica_renews_its_leases_less_often() {
+        for (replicas, period) in [(1, "10s"), (2, "3s")] {
+            let mut intent = TenantIntent::default();
+            intent.size.replicas = replicas;
+
+            let expected = format!("--leader-elect-retry-period={period}");
+            for component in [Component::ControllerManager, Component::Scheduler] {
+                assert!(pod_args(&intent, component).contains(&expected), "{replicas}");
+            }
+        }
+    }
 
     #[test]
     fn every_container_is_probed_at_the_port_on_which_it_listens() {
