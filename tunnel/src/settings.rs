@@ -81,6 +81,7 @@ pub struct Settings {
     /// `streams_max`.
     pub request_streams: u32,
     /// Initial number of store calls that a server lets an agent open. One kube-apiserver keeps about 60 watches open.
+    /// Each allowed call takes memory, and each doubling of the number costs a round trip.
     pub store_streams: u32,
     /// Maximum number of store calls per connection. It suffices for the highest capacity of an agent, 2,000 tenants.
     pub store_streams_max: u32,
@@ -126,7 +127,7 @@ impl Default for Settings {
             stable_after: Duration::from_secs(30),
             drain_grace: Duration::from_secs(2),
             request_streams: 256,
-            store_streams: 512,
+            store_streams: 128,
             store_streams_max: 150_000,
             streams_max: 32_768,
             exchanges_max: 200_000,
