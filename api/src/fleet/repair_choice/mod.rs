@@ -177,7 +177,9 @@ pub fn plan(
     let first = candidates[0];
     check_residency(group, &first.region, projects)?;
 
-    let backup = newest_backup(group, &candidates);
+    // A group has other backups in another region.
+    let readers = candidates.iter().copied().filter(|by| by.region == spec.region);
+    let backup = newest_backup(group, readers);
     let backup_revision = backup.as_ref().map_or(0, |backup| backup.data.revision);
     let replica = replica.filter(|replica| replica.data.revision >= backup_revision);
     let holders = [replica.as_ref().map(|one| one.by), backup.as_ref().map(|one| one.by)];
@@ -209,6 +211,23 @@ pub fn plan(
     plan.losses.extend(other_losses(group, offers));
     plan.code = code(group, &plan);
     Ok(plan)
+}
+
+/// Returns the `source` and `losses` that a repair of `group` can be expected to have once its region has a
+/// server again, or `None` if the `offers` have none of its data.
+pub(super) fn preview(group: &StoreGroup, offers: &[RepairOffer]) -> Option<RepairPlan> {
+    let backup = newest_backup(group, offers);
+    let backup_revision = backup.as_ref().map_or(0, |backup| backup.data.revision);
+    let replica = newest_replica(group, offers, "").filter(|replica| replica.data.revision >= backup_revision);
+    let holders = [replica.as_ref().map(|one| one.by), backup.as_ref().map(|one| one.by)];
+    let holder = holders.into_iter().flatten().next()?;
+
+    let mut plan = RepairPlan {
+        server: holder.server.clone(),
+        ..RepairPlan::default()
+    };
+    describe_source(&mut plan, replica.as_ref(), backup.as_ref().map(|one| one.data));
+    Some(plan)
 }
 
 /// Returns the replica with the most recent log, by the rule of Raft's elections. Of equal ones, it is one that can
@@ -298,15 +317,18 @@ fn check_residency(
     }
 }
 
-/// Returns the newest backup that one of the `candidates` can read. A group has other backups in another region, and
-/// those from before its creation belong to a deleted group of the same name.
-fn newest_backup<'a>(group: &StoreGroup, candidates: &[&'a RepairOffer]) -> Option<Offered<'a, OfferedBackup>> {
+/// Returns the newest backup that one of the `readers` can read. Those from before the creation of `group` belong to a
+/// deleted group of the same name.
+fn newest_backup<'a>(
+    group: &StoreGroup,
+    readers: impl IntoIterator<Item = &'a RepairOffer>,
+) -> Option<Offered<'a, OfferedBackup>> {
     let damaged = group.status.repair.as_ref().map(|repair| &repair.damaged_backups);
     // The time of a backup has only whole seconds.
     let created = group.metadata.creation_timestamp.unwrap_or_default().as_millis() / 1000 * 1000;
 
     let mut backups = Vec::new();
-    for by in candidates.iter().copied().filter(|by| by.region == group.spec.region) {
+    for by in readers {
         for data in &by.backups {
             if data.time.as_millis() >= created && !damaged.is_some_and(|names| names.contains(&data.name)) {
                 backups.push(Offered { by, data });

@@ -305,11 +305,24 @@ impl<'a> Planner<'a> {
 
     fn plan_write_off(&mut self, survey: &GroupSurvey) {
         let group = survey.group.name().to_owned();
-        self.plan.postponed.push(format!(
-            "the repair of store group {group} waits for a server in region {}, because no other has its data and may \
-             keep it",
+        let waits = format!(
+            "the repair of store group {group} waits for a server in region {}",
             self.region
-        ));
+        );
+
+        if let Some(repair) = repair_choice::preview(&survey.group, &survey.offers) {
+            let describe = |loss: &String| format!("of store group {group}, at its repair: {loss}");
+            self.plan.losses.extend(repair.losses.iter().map(describe));
+            self.plan
+                .postponed
+                .push(format!("{waits}. It can then continue with {}", repair.source));
+        } else {
+            self.plan.losses.push(format!(
+                "of store group {group}: all data of its tenant clusters, unless the new server can read a backup. No \
+                 running server has found a backup or a replica"
+            ));
+            self.plan.postponed.push(waits);
+        }
         if survey.is_written_off {
             return;
         }

@@ -1,7 +1,7 @@
 //! Tests of the replacement of region `us`, against a model of what each step changes.
 
 use super::*;
-use crate::fleet::repair_choice::OfferedReplica;
+use crate::fleet::repair_choice::{OfferedBackup, OfferedReplica};
 use crate::fleet::store_group::begin_repair;
 use crate::fleet::store_repair::StoreRepair;
 use serde_json::json;
@@ -205,6 +205,21 @@ fn what_needs_a_new_server_is_finished_by_the_next_run() {
         assert_eq!(taken, second);
         assert!(!last.lacks_server && last.postponed.is_empty(), "{last:?}");
     }
+}
+
+#[test]
+fn write_off_names_the_source_and_the_loss_of_the_later_repair() {
+    let mut fleet = observed(&fleet("eu-1 !us-1 ap-1", "us-1", ""));
+    let without = plan("us", &fleet).unwrap();
+    assert!(without.losses[0].contains("all data"), "{without:?}");
+
+    fleet.groups[0].offers[0].backups.push(OfferedBackup {
+        name: "b1".to_owned(),
+        ..OfferedBackup::default()
+    });
+    let with = plan("us", &fleet).unwrap();
+    assert!(with.losses[0].contains("every write since"), "{with:?}");
+    assert!(with.postponed[0].ends_with("the backup b1"), "{with:?}");
 }
 
 #[test]

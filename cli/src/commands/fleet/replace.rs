@@ -89,6 +89,16 @@ fn describe(region: &str, plan: &ReplacementPlan) -> String {
     if !plan.postponed.is_empty() {
         parts.push(with_losses("It may leave to a later run:", &plan.postponed));
     }
+    if plan
+        .steps
+        .iter()
+        .any(|step| matches!(step, ReplacementStep::WriteOff { .. }))
+    {
+        parts.push(format!(
+            "One run is enough if you first add the new server, under another address than the lost one:\n{}",
+            join_commands(region, plan)
+        ));
+    }
 
     if plan.steps.iter().any(starts_rotations) {
         parts.push(ROTATIONS.to_owned());
@@ -198,15 +208,20 @@ async fn send(management: &ManagementClient, region: &str, step: &ReplacementSte
     }
 }
 
+/// Returns the lines with the commands that add a server to `region`.
+fn join_commands(region: &str, plan: &ReplacementPlan) -> String {
+    let join = join_command(&plan.join_url, Some(region));
+    format!("  hanse server token create --region {region}\n  {join}")
+}
+
 /// Returns `outcome`, followed by the commands that add the machines which `region` lacks, and by what is postponed.
 fn with_next_steps(outcome: String, region: &str, plan: &ReplacementPlan) -> String {
     let url = &plan.join_url;
     let mut parts = vec![outcome];
     if plan.lacks_server {
         parts.push(format!(
-            "To add a machine with a server and a host, create a token here, and paste it there:\n  hanse server token \
-             create --region {region}\n  {}",
-            join_command(url, Some(region))
+            "To add a machine with a server and a host, create a token here, and paste it there:\n{}",
+            join_commands(region, plan)
         ));
     }
     if plan.lacks_host {
