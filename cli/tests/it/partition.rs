@@ -218,6 +218,33 @@ fn replacement_takes_only_confirmed_steps_and_ends_with_the_join_line() {
 }
 
 #[test]
+fn replacement_follows_a_plan_that_loses_no_more_and_waits_for_the_empty_host() {
+    let occupied = json!({"revokedHosts": ["old"], "postponed": ["the removal of host old waits"]});
+    let plans = std::sync::Mutex::new(std::collections::VecDeque::from([
+        json!({"steps": [{"removeServer": {"server": "us-1", "id": 2}}], "revokedHosts": ["old"]}),
+        json!({"steps": [{"finishRepair": {"group": "local"}}], "revokedHosts": ["old"]}),
+        occupied.clone(),
+        occupied,
+        json!({"steps": [{"removeHost": {"host": "old"}}], "revokedHosts": ["old"]}),
+    ]));
+    let server = Server::start(move |_, path, _| {
+        let plan = path.contains("/replaceplan").then(|| plans.lock().unwrap().pop_front());
+        (200, plan.flatten().unwrap_or_else(|| json!({})).to_string())
+    });
+    let user = User::new();
+    user.log_in(&server);
+
+    let run = user.run(&["region", "replace", "us", "--yes"]);
+    assert!(run.code == 0 && run.err.contains("still on old"), "{run:?}");
+    assert!(
+        run.err.contains("the plan has changed") && !run.out.contains("again"),
+        "{run:?}"
+    );
+    let is_removal = |line: &String| line.starts_with("DELETE") && line.contains("/clusters/old");
+    assert!(server.requests().iter().any(is_removal));
+}
+
+#[test]
 fn updates_deletions_and_subresources_show_what_a_revocation_has_not_reached() {
     let header = "warning: 299 hanse-revocation \"region eu has not confirmed this change\"\r\n";
     let server = Server::with_headers(header, |_, _, _| {

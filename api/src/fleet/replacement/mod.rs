@@ -116,6 +116,17 @@ impl ReplacementStep {
             _ => self == later,
         }
     }
+
+    /// Returns true if it gives up no machine and no store group, and only puts running servers to use.
+    pub fn only_restores(&self) -> bool {
+        match self {
+            Self::Repair { plan, .. } => plan.from_replica || !plan.backup.is_empty(),
+            Self::FinishRepair { .. } | Self::SetMembers { .. } => true,
+            Self::WriteOff { .. } | Self::RevokeAgent { .. } | Self::RemoveServer { .. } | Self::RemoveHost { .. } => {
+                false
+            }
+        }
+    }
 }
 
 impl fmt::Display for ReplacementStep {
@@ -153,12 +164,32 @@ pub struct ReplacementPlan {
     pub losses: Vec<String>,
     /// Descriptions of what is left to a later run, each with what it waits for.
     pub postponed: Vec<String>,
+    /// The lost hosts whose agents are revoked already, so that only their removal is left.
+    pub revoked_hosts: Vec<String>,
     /// True if the region has no running server, or too few for a store group.
     pub lacks_server: bool,
     /// True if the region has no host that is online.
     pub lacks_host: bool,
     /// URL of a running server, through which machines can join.
     pub join_url: String,
+}
+
+impl ReplacementPlan {
+    /// Returns true if the confirmation of this plan also applies to the `later` step of another one.
+    pub fn covers(&self, later: &ReplacementStep) -> bool {
+        self.is_removal_of_revoked_host(later) || self.steps.iter().any(|step| step.covers(later))
+    }
+
+    /// Returns true if `step` removes a host whose agent is revoked already.
+    pub fn is_removal_of_revoked_host(&self, step: &ReplacementStep) -> bool {
+        matches!(step, ReplacementStep::RemoveHost { host } if self.revoked_hosts.contains(host))
+    }
+
+    /// Returns true if all that remains is to remove hosts, whose tenant clusters have another one to go to.
+    pub const fn awaits_empty_hosts(&self) -> bool {
+        let has_only_hosts = self.steps.is_empty() && self.postponed.len() == self.revoked_hosts.len();
+        has_only_hosts && !self.revoked_hosts.is_empty() && !self.lacks_host
+    }
 }
 
 /// A store group that depends on a lost server, and that no new server would help.
@@ -428,6 +459,9 @@ impl<'a> Planner<'a> {
         let (used, empty): (Vec<&HostSurvey>, Vec<&HostSurvey>) = hosts.partition(|host| host.is_in_use);
 
         let plan = &mut self.plan;
+        let revoked = used.iter().chain(&empty).filter(|survey| survey.is_revoked);
+        plan.revoked_hosts = revoked.map(|survey| survey.cluster.name().to_owned()).collect();
+
         for survey in used {
             let host = survey.cluster.name().to_owned();
             plan.postponed.push(format!(

@@ -253,6 +253,11 @@ fn lost_host_is_removed_once_it_is_empty() {
         "{waiting:?}"
     );
 
+    let removal = ReplacementStep::RemoveHost {
+        host: "used".to_owned(),
+    };
+    assert!(waiting.awaits_empty_hosts() && waiting.covers(&removal), "{waiting:?}");
+
     fleet.hosts[0].is_in_use = false;
     assert_eq!(replace(&mut fleet).0, "delete used");
 }

@@ -14,6 +14,12 @@ use hanse_api::fleet::{Cluster, Region, Server, StoreGroup};
 use hanse_api::name::check_label;
 use hanse_local::error::{Error, ErrorClass, Result};
 use serde_json::json;
+use std::time::Duration;
+
+/// Maximum number of plans that one run follows.
+const MAX_PLANS: usize = 5;
+/// Maximum time to wait for tenant clusters to leave the lost hosts. Spaces, and some tenant clusters, never do.
+const EMPTY_HOSTS_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// What follows from the removal of a server or a host.
 const ROTATIONS: &str = "The tenant clusters whose keys the lost machines knew get new ones while they keep running. \
@@ -59,7 +65,7 @@ pub(super) async fn replace(app: &App, args: &ReplaceArgs) -> Result<()> {
     }
     args.confirm.show_and_ask(app, &description, "region", region)?;
 
-    let left = Box::pin(take_steps(app, &management, args, &plan.steps)).await?;
+    let left = Box::pin(take_steps(app, &management, args, plan)).await?;
     let outcome = format!("the lost machines of region {region} are given up");
     app.output.line(&with_next_steps(outcome, region, &left))
 }
@@ -100,7 +106,11 @@ fn describe(region: &str, plan: &ReplacementPlan) -> String {
         ));
     }
 
-    if plan.steps.iter().any(starts_rotations) {
+    if plan
+        .steps
+        .iter()
+        .any(|step| starts_rotations(step) && !plan.is_removal_of_revoked_host(step))
+    {
         parts.push(ROTATIONS.to_owned());
     }
     parts.push(
@@ -117,32 +127,95 @@ const fn starts_rotations(step: &ReplacementStep) -> bool {
     )
 }
 
-/// Takes steps until none is left, and returns the last plan. Each comes from a new plan, so that a machine which has
-/// returned is spared, and must be among the `confirmed` ones.
+/// Takes steps until none is left, and returns the last plan. A plan that has changed is confirmed again.
 async fn take_steps(
     app: &App,
     management: &ManagementClient,
     args: &ReplaceArgs,
-    confirmed: &[ReplacementStep],
+    mut confirmed: ReplacementPlan,
 ) -> Result<ReplacementPlan> {
-    // A step can lead to one more, as a revocation does to the removal of its host.
-    for _ in 0..=2 * confirmed.len() {
-        let plan = fetch_plan(management, &args.region).await?;
-        let Some(step) = plan.steps.first() else {
+    let region = &args.region;
+    let hint = format!("run `{}` again to see the remaining steps", replace_command(region));
+
+    for _ in 0..MAX_PLANS {
+        let plan = Box::pin(take_confirmed_steps(app, management, args, &confirmed)).await?;
+        if plan.steps.is_empty() {
             return Ok(plan);
-        };
-        if !confirmed.iter().any(|earlier| earlier.covers(step)) {
-            break;
         }
 
+        // A machine that is joining or restarting looks lost, and whoever passed `--yes` did not mean that one.
+        let is_new_loss = |step: &&ReplacementStep| !confirmed.covers(step) && !step.only_restores();
+        if args.confirm.yes
+            && let Some(step) = plan.steps.iter().find(is_new_loss)
+        {
+            let message = format!("the plan has changed since it was confirmed, and would now also {step}");
+            return Err(Error::failed(message).with_hint(hint));
+        }
+
+        let description = format!("the plan has changed; {}", describe(region, &plan));
+        args.confirm.show_and_ask(app, &description, "region", region)?;
+        confirmed = plan;
+    }
+    Err(Error::failed("the plan keeps changing").with_hint(hint))
+}
+
+/// Takes the steps that `confirmed` covers, and returns the plan that remains. Each comes from a new plan, so that a
+/// machine which has returned is spared.
+async fn take_confirmed_steps(
+    app: &App,
+    management: &ManagementClient,
+    args: &ReplaceArgs,
+    confirmed: &ReplacementPlan,
+) -> Result<ReplacementPlan> {
+    // A step can lead to one more, as a revocation does to the removal of its host.
+    for _ in 0..=2 * confirmed.steps.len() + confirmed.revoked_hosts.len() {
+        let mut plan = fetch_plan(management, &args.region).await?;
+        if plan.awaits_empty_hosts() {
+            plan = Box::pin(wait_for_empty_host(app, management, args)).await?;
+        }
+
+        let Some(step) = plan.steps.first().filter(|step| confirmed.covers(step)) else {
+            return Ok(plan);
+        };
         take_step(app, management, args, step).await?;
     }
+    fetch_plan(management, &args.region).await
+}
 
-    let hint = format!(
-        "run `{}` again to see the remaining steps",
-        replace_command(&args.region)
+/// Waits until a lost host is empty, and returns the plan. After the time limit, the plan still postpones its removal.
+async fn wait_for_empty_host(app: &App, management: &ManagementClient, args: &ReplaceArgs) -> Result<ReplacementPlan> {
+    let region = &args.region;
+    let has_emptied = async || -> Result<Progress<ReplacementPlan>> {
+        let plan = fetch_plan(management, region).await?;
+        if plan.awaits_empty_hosts() {
+            return Ok(Progress::Polling(format!(
+                "some are still on {}",
+                plan.revoked_hosts.join(", ")
+            )));
+        }
+        Ok(Progress::Done(plan))
+    };
+
+    let mut progress = Step::start(
+        app.output,
+        &app.clock,
+        "wait for tenant clusters to leave the lost hosts",
     );
-    Err(Error::failed("the plan has changed since it was confirmed").with_hint(hint))
+    let limit = args.timeout.timeout.min(EMPTY_HOSTS_TIMEOUT);
+    let message = |waited: &str, status: &str| format!("after {waited}, {status}");
+    let outcome = Wait::new(&mut progress, limit, message).poll(has_emptied).await;
+
+    match outcome {
+        Ok(plan) => {
+            progress.done("");
+            Ok(plan)
+        }
+        Err(error) if error.kind() == ErrorClass::TimedOut => {
+            progress.done(&error.to_string());
+            fetch_plan(management, region).await
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Takes one step. A conflict is a reason to wait, because a store group may still be changing its servers, or a region
@@ -162,6 +235,10 @@ async fn take_step(app: &App, management: &ManagementClient, args: &ReplaceArgs,
     };
 
     let mut progress = Step::start(app.output, &app.clock, &step.to_string());
+    if matches!(step, ReplacementStep::RemoveServer { .. }) {
+        progress.set_status("waiting for the other servers to agree");
+    }
+
     let message = |waited: &str, reason: &str| format!("the step has not succeeded after {waited}: {reason}");
     let hint = format!("run `{}` again to continue", replace_command(region));
     if !Wait::new(&mut progress, limit, message)
