@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::event::Notice;
+use hanse_api::fleet::replacement::replace_command;
 use hanse_api::fleet::{Cluster, ClusterStatus, Region};
 use hanse_api::kinds::OBSERVATIONS;
 use hanse_api::{Condition, Conditions, Timestamp};
@@ -303,7 +304,11 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
     let generation = changed.metadata.generation;
     let status = &mut changed.status;
     let observed = if revoked {
-        Condition::no(AGENT_CONNECTED, AGENT_REVOKED, revoked_message(name))
+        Condition::no(
+            AGENT_CONNECTED,
+            AGENT_REVOKED,
+            revoked_message(name, &cluster.object.spec.region),
+        )
     } else {
         connection_condition(name, connected, status)
     };
@@ -373,10 +378,11 @@ fn drain_event(region: &Region) -> Option<Notice> {
 }
 
 /// Returns the status message of a cluster whose agent was revoked.
-fn revoked_message(cluster: &str) -> String {
+fn revoked_message(cluster: &str, region: &str) -> String {
     format!(
-        "the agent of cluster {cluster} was revoked; create a token for a new enrolment with `hanse agent token \
-         create --cluster {cluster}`"
+        "the agent of cluster {cluster} was revoked; if its machine is gone, remove it with `{}`, or else create a \
+         token for a new enrolment with `hanse agent token create --cluster {cluster}`",
+        replace_command(region)
     )
 }
 
@@ -481,6 +487,11 @@ mod tests {
         assert_eq!((revoked.online, revoked.reason.as_str()), (false, AGENT_REVOKED));
         assert!(
             revoked.message.contains("hanse agent token create --cluster eu"),
+            "{}",
+            revoked.message
+        );
+        assert!(
+            revoked.message.contains("`hanse region replace "),
             "{}",
             revoked.message
         );

@@ -34,8 +34,8 @@ impl<'a> HostState<'a> {
         }
         (!self.online).then(|| {
             let message = format!(
-                "the agent of cluster {cluster} is not connected; its tenant clusters keep running but are \
-                 unreachable; start the agent or restore its network"
+                "the agent of cluster {cluster} is not connected, so its tenant clusters are unreachable; start the \
+                 agent or restore its network, or run `hanse region replace REGION` if its machine is gone"
             );
             ("AgentOffline", message)
         })

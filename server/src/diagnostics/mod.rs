@@ -22,6 +22,7 @@ use hanse_api::tenants::virtual_cluster_instance::UNBLOCKED;
 use hanse_api::{Conditions, Timestamp};
 use hanse_base::clock::SharedClock;
 use hanse_consensus::Node;
+use hanse_regions::agents::health::AGENT_REVOKED;
 use hanse_state::objects::{ObjectError, Objects};
 
 /// Returns the moves to another store group that have begun.
@@ -135,6 +136,7 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
         cluster: cluster.metadata.name,
         region: cluster.spec.region,
         online: cluster.status.online,
+        revoked: cluster.status.reason == AGENT_REVOKED,
         version: cluster.status.agent_version,
     };
     match objects.api().local().select(|_| true).await {

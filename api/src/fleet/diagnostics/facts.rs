@@ -307,6 +307,8 @@ pub struct AgentFacts {
     pub region: String,
     /// True if the agent is connected.
     pub online: bool,
+    /// True if it was revoked, and has not been replaced.
+    pub revoked: bool,
     /// The version that it last reported.
     pub version: String,
 }

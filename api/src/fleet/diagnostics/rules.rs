@@ -143,6 +143,7 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     findings.extend(versions(facts));
     findings.extend(facts.moves.iter().filter_map(|running| stuck_move(running, facts, now)));
     findings.extend(agents(&facts.agents));
+    findings.extend(revoked_agents(&facts.agents));
     findings.extend(stores("full", &facts.full_stores));
     findings.extend(stores("nearly full", &facts.nearly_full_stores));
     findings.extend(blocked_tenants(&facts.blocked_tenants));
@@ -616,20 +617,39 @@ fn versions(facts: &InstallationFacts) -> Vec<Finding> {
 }
 
 fn agents(agents: &[AgentFacts]) -> Option<Finding> {
-    agents.first()?;
+    let expected = agents.iter().filter(|agent| !agent.revoked).count();
+    if expected == 0 {
+        return None;
+    }
 
+    let is_offline = |agent: &AgentFacts| !agent.online && !agent.revoked;
     let mut remedy =
         "Start these agents, and read their logs. They must reach a server's tunnel or gateway port.".to_owned();
-    let lost = agents.iter().filter(|agent| !agent.online && !agent.region.is_empty());
+    let lost = agents
+        .iter()
+        .filter(|agent| is_offline(agent) && !agent.region.is_empty());
     let commands = replace_commands(lost.map(|agent| agent.region.as_str()));
     if !commands.is_empty() {
         remedy = format!("{remedy} If they are lost for good, run {commands}.");
     }
 
-    Some(match names(agents, |agent| !agent.online) {
+    Some(match names(agents, is_offline) {
         Some(names) => Finding::new(Check::Agents, INSTALLATION, format!("offline: {names}")).warn(&remedy),
-        None => Finding::new(Check::Agents, INSTALLATION, format!("{} connected", agents.len())),
+        None => Finding::new(Check::Agents, INSTALLATION, format!("{expected} connected")),
     })
+}
+
+/// Reports the revoked agents, which it is no use to start.
+fn revoked_agents(agents: &[AgentFacts]) -> Option<Finding> {
+    let names = names(agents, |agent| agent.revoked)?;
+
+    let revoked = agents.iter().filter(|agent| agent.revoked);
+    let remedy = format!(
+        "If their machines are gone, remove them with {}. Otherwise, enrol them again with `hanse agent token create \
+         --cluster NAME`.",
+        replace_commands(revoked.map(|agent| agent.region.as_str()))
+    );
+    Some(Finding::new(Check::Agents, INSTALLATION, format!("revoked: {names}")).warn(&remedy))
 }
 
 /// Warns of the `tenants` whose store is in `state`. It is no failure, because the installation itself works.

@@ -224,6 +224,16 @@ fn voter_that_runs_without_a_copy_need_not_be_started() {
 }
 
 #[test]
+fn revoked_agent_is_to_be_removed_and_not_started() {
+    let facts = json!({"agents": [{"cluster": "us-1", "region": "us", "revoked": true}]});
+
+    let findings = evaluate(&serde_json::from_value(facts).unwrap(), Timestamp::from_millis(1));
+    let found = Vec::from_iter(findings.iter().filter(|finding| finding.message.contains("us-1")));
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(found[0].remedy.contains("remove them with `hanse region replace us`"));
+}
+
+#[test]
 fn handover_that_takes_minutes_fails() {
     let facts = json!({ "recalledTenants": { "shop/web": "1970-01-01T00:00:00Z" } });
     let facts = serde_json::from_value(facts).unwrap();
