@@ -278,7 +278,22 @@ fn regional_quorum(name: &str, voters: &[String], facts: &InstallationFacts) -> 
     Finding::new(Check::Quorum, &format!("store group {name}"), message)
         .fail_if(is_stopped, &remedy)
         .warn_if(up < total, &remedy)
-        .warn_if(total < 3, "Give it three voters with `hanse store-group update`.")
+        .warn_if(total < 3, &redundancy_remedy(name, facts))
+}
+
+/// Returns the way to three voters for the regional store group `name`. They must all be in its region.
+fn redundancy_remedy(name: &str, facts: &InstallationFacts) -> String {
+    let region = region_of(&facts.group_regions, name);
+    let servers = facts.server_regions.values().filter(|other| *other == region).count();
+    if region.is_empty() || servers >= 3 {
+        return "Give it three voters with `hanse store-group update`.".to_owned();
+    }
+
+    format!(
+        "Add servers with `hanse server join` until region {region} has three, and then make them its voters with \
+         `hanse store-group update`. Until then, `hanse store-group update {name} --learner SERVER` keeps a copy in \
+         another region."
+    )
 }
 
 fn unrepaired_group(name: &str, region: &str) -> Finding {

@@ -234,6 +234,20 @@ fn revoked_agent_is_to_be_removed_and_not_started() {
 }
 
 #[test]
+fn group_is_told_to_get_three_voters_only_if_its_region_has_them() {
+    for (other, expected) in [("eu", "Give it three voters"), ("us", "Add servers")] {
+        let mut facts = healthy();
+        facts["regionalGroups"] = json!({"local": ["a"]});
+        facts["groupRegions"] = json!({"local": "eu"});
+        facts["serverRegions"] = json!({"a": "eu", "b": "eu", "c": other});
+
+        let findings = evaluate(&serde_json::from_value(facts).unwrap(), Timestamp::from_millis(1));
+        let found = findings.iter().find(|finding| finding.subject == "store group local");
+        assert!(found.unwrap().remedy.starts_with(expected), "{found:?}");
+    }
+}
+
+#[test]
 fn handover_that_takes_minutes_fails() {
     let facts = json!({ "recalledTenants": { "shop/web": "1970-01-01T00:00:00Z" } });
     let facts = serde_json::from_value(facts).unwrap();

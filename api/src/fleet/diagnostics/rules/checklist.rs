@@ -127,7 +127,7 @@ fn storage(facts: &InstallationFacts) -> Option<Finding> {
     Some(
         item(
             "storage",
-            format!("the backups of {names} are lost with the servers' disks"),
+            format!("the backups of {names} are only on the servers, and would be lost with their disks"),
         )
         .advise(remedy),
     )
