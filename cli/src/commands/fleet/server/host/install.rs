@@ -253,7 +253,13 @@ async fn start_host(
             start: false,
             install: args.install,
         };
-        Box::pin(agent_join::join(app, &join)).await?;
+        Box::pin(agent_join::join(app, &join)).await.map_err(|error| {
+            // The user has chosen neither the URL nor the token.
+            if error.kind() != ErrorClass::Unreachable {
+                return error;
+            }
+            error.with_hint("the server is installed, and only its host is missing; repeat this command to continue")
+        })?;
     }
 
     // Otherwise each start of the server would recreate the connected cluster after its deletion.
