@@ -77,7 +77,8 @@ impl App {
             .transpose()?
             .map(|url| url.to_string());
         let hint = if cfg!(feature = "server") {
-            "log in with `hanse login URL`, or run `hanse up` to start a local installation and log in to it"
+            "log in with `hanse login URL`. On a machine that has joined an installation, use admin.key from \
+             /var/lib/hanse on its first server. If you have no installation, `hanse up` starts a local one"
         } else {
             "log in with `hanse login URL`"
         };
