@@ -93,7 +93,7 @@ test('a member moves a tenant cluster within its policy, and sees the move', asy
     const placement = page.getByRole('region', { name: 'Current placement' });
     await expect(placement).toContainText('eu, us');
     await expect(placement).not.toContainText('Store group');
-    await expect(page.getByRole('region', { name: 'Protection' })).toContainText(/Survives\s*(The loss|Nothing)/);
+    await expect(page.getByRole('region', { name: 'Protection' })).toContainText(/Survives\s*(The loss|No further)/);
 
     await button(page, 'More actions').click();
     await page.getByRole('menuitem', { name: 'Move', disabled: false }).click();

@@ -96,7 +96,7 @@ impl Output {
     /// Shows `warning`, and fails unless the user types the `name` of the affected object on a terminal.
     pub(crate) fn confirm(&self, warning: &str, noun: &str, name: &str) -> Result<()> {
         if !std::io::stdin().is_terminal() {
-            return Err(Error::usage(warning).with_hint("pass --yes to confirm"));
+            return Err(Error::usage(format!("not confirmed: {warning}")).with_hint("pass --yes to confirm"));
         }
 
         self.note(&format!("{warning}\ntype the name of the {noun} to continue:"));

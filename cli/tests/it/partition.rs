@@ -130,6 +130,7 @@ fn majority_shows_the_last_contact_and_what_a_write_off_loses() {
         ("region list", "CutOff"),
         ("list", "d old)"),
         ("get train", "Cut off:"),
+        ("get train", "Unknown (last known: "),
         ("get train", "not confirmed"),
         ("node list train", "eu is cut off"),
         ("region write-off eu", "ml/train\n  - its allowance of 8 pods in ml"),
@@ -169,7 +170,7 @@ fn repair_shows_its_plan_and_sends_the_code_only_after_a_confirmation() {
     assert!(preview.code == 0 && shows_plan, "{preview:?}");
     let unconfirmed = user.run(&["store-group", "repair", "local"]);
     assert!(
-        unconfirmed.code != 0 && unconfirmed.err.contains("--yes"),
+        unconfirmed.code != 0 && unconfirmed.err.contains("not confirmed: ") && unconfirmed.err.contains("--yes"),
         "{unconfirmed:?}"
     );
     assert!(!is_requested.load(Ordering::Relaxed));

@@ -278,8 +278,13 @@ pub(crate) fn describe(
     let policy = vci.spec.settings.placement_policy.as_deref().unwrap_or_default();
     line("Placement", policy);
 
-    line("Phase", tenant::shown_phase(vci));
     let store = &vci.status.store;
+    let phase = tenant::shown_phase(vci);
+    match store.cut_off_since {
+        Some(_) => line("Phase", &format!("Unknown (last known: {phase})")),
+        None => line("Phase", phase),
+    }
+
     let meaning = if vci.status.requests.is_pending() {
         "; this status is from then, with the expected effect of requests that wait for the region"
     } else {

@@ -28,7 +28,8 @@ pub(super) fn describe(survival: &Survival, now: Timestamp) -> String {
     let mut sentences = vec![match level {
         SurvivalLevel::Region => format!("{level}."),
         SurvivalLevel::Server => format!("{level}, but not of a region, because {reason}."),
-        SurvivalLevel::Nothing | SurvivalLevel::Unknown => format!("{level}, because {reason}."),
+        SurvivalLevel::Nothing => format!("no further failure, because {reason}."),
+        SurvivalLevel::Unknown => format!("{level}, because {reason}."),
     }];
     if objects > level && *objects > SurvivalLevel::Nothing {
         sentences.push(format!("Its objects survive {objects}."));
@@ -67,7 +68,7 @@ mod tests {
             ),
             (
                 json!({"level": "Nothing", "objects": "Region", "reason": "R"}),
-                "nothing, because R. Its objects survive the loss of a region. Last backup: never",
+                "no further failure, because R. Its objects survive the loss of a region. Last backup: never",
             ),
             (json!({"reason": "R"}), "unknown, because R. Last backup: none known"),
         ] {

@@ -9,7 +9,7 @@ test.each<[Survival, string]>([
   ],
   [
     { level: 'Nothing', objects: 'Region', reason: 'r' },
-    'Survives: Nothing; Why not more: R; Its objects survive: The loss of a region',
+    'Survives: No further failure; Why not more: R; Its objects survive: The loss of a region',
   ],
   [{ level: 'Unknown', objects: 'Nothing', reason: 'r' }, 'Survives: Unknown; Why: R'],
   [{}, 'Survives: Unknown'],

@@ -5,7 +5,7 @@ export type Survival = NonNullable<NonNullable<Tenant['status']>['survival']>;
 
 /** The known levels, lowest first. */
 const LEVELS = new Map([
-  ['Nothing', 'Nothing'],
+  ['Nothing', 'No further failure'],
   ['Server', 'The loss of a server'],
   ['Region', 'The loss of a region'],
 ]);

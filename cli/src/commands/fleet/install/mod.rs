@@ -164,8 +164,8 @@ pub(crate) async fn uninstall_agent(app: &App) -> Result<()> {
     ))
 }
 
-/// Runs `hanse server uninstall`.
-pub(crate) async fn uninstall_server(app: &App) -> Result<()> {
+/// Runs `hanse server uninstall` for the server `name`.
+pub(crate) async fn uninstall_server(app: &App, name: &str) -> Result<()> {
     check_root_and_systemd()?;
     remove_agent(app).await?;
 
@@ -173,10 +173,10 @@ pub(crate) async fn uninstall_server(app: &App) -> Result<()> {
     SERVER.remove(app).await?;
     step.done("");
 
-    app.output.line(
+    app.output.line(&format!(
         "The services are uninstalled. Their data and keys are kept, so repeating the command with --install \
-         resumes.\nThe server counts as offline until then. To leave for good, run `hanse server remove NAME`.",
-    )
+         resumes.\nThe server counts as offline until then. To leave for good, run `hanse server remove {name}`."
+    ))
 }
 
 /// Removes the agent's service, and stops its tenant clusters, which would otherwise outlive it.

@@ -1,7 +1,9 @@
 //! The steps of `--install` that `server init`, `join` and `restore` share: the checks of a new server's machine, and
 //! the start of the server and of its host.
 
-use super::setup::{HOST_TOKEN_LIFETIME, ServerDir, SetupArgs, host_registration, new_host_token, server_error};
+use super::setup::{
+    DEFAULT_DIR, HOST_TOKEN_LIFETIME, ServerDir, SetupArgs, host_registration, new_host_token, server_error,
+};
 use crate::app::App;
 use crate::commands::fleet::agent_join::{self, AgentJoinArgs};
 use crate::commands::fleet::install::service::{self, Phase, SERVER};
@@ -45,6 +47,13 @@ const START_TIMEOUT: Duration = Duration::from_secs(600);
 /// Returns true if the command is going to enrol an agent on this machine.
 pub(super) fn enrols_host(args: &SetupArgs) -> bool {
     !args.no_host && !agent_join::is_enrolled()
+}
+
+/// Returns the name of the installed server, or a placeholder. A missing or invalid configuration must not keep the
+/// services from being removed.
+pub(super) fn server_name() -> String {
+    let path = Path::new(DEFAULT_DIR).join("server.toml");
+    load::<ServerConfig>(&path).map_or_else(|_| "NAME".to_owned(), |config| config.name)
 }
 
 /// Checks that this process can install services, and that the machine can be the host that `args` ask for.

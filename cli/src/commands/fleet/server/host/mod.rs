@@ -80,7 +80,9 @@ async fn run_subcommand(app: &App, command: &HostCommand) -> Result<Option<PathB
         HostCommand::Join(args) if args.setup.install.enabled => {
             Box::pin(join::join_and_install(app, args)).await.map(|()| None)
         }
-        HostCommand::Uninstall => Box::pin(uninstall_server(app)).await.map(|()| None),
+        HostCommand::Uninstall => Box::pin(uninstall_server(app, &install::server_name()))
+            .await
+            .map(|()| None),
         HostCommand::Init(args) => Ok(args.setup.start.then_some(init::init(app, args).await?)),
         HostCommand::Join(args) => Ok(args.setup.start.then_some(join::join(app, args).await?)),
         HostCommand::Restore(args) => Ok(args.start.then_some(Box::pin(restore::restore(app, args)).await?)),
