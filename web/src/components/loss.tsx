@@ -1,7 +1,9 @@
 import { Stack, Text } from '@mantine/core';
 import { ApiError, type Refusal } from '@/api/client';
+import classes from './components.module.css';
 import { ConfirmDialog } from './ConfirmDialog';
 import { openDialog } from './dialogHost';
+import { Prose } from './Prose';
 import { Notice } from './states';
 
 /** Lists what an operation would lose. */
@@ -9,11 +11,13 @@ export function LossNotice({ losses = [], title = 'This can lose' }: { losses?: 
   if (losses.length === 0) return null;
   return (
     <Notice tone="warning" title={title}>
-      {losses.map((loss) => (
-        <Text key={loss} inherit>
-          {loss}
-        </Text>
-      ))}
+      <ul className={classes.losses}>
+        {losses.map((loss) => (
+          <li key={loss}>
+            <Prose text={loss} />
+          </li>
+        ))}
+      </ul>
     </Notice>
   );
 }

@@ -2,7 +2,7 @@ import { Globe, Plus } from 'lucide-react';
 import { useMemo } from 'react';
 import { connection } from '@/api/connection';
 import { useList } from '@/api/live';
-import { CLUSTERS, REGIONS, SERVERS, type Cluster } from '@/api/resources';
+import { CLUSTERS, REGIONS, SERVERS, STORE_GROUPS, type Cluster } from '@/api/resources';
 import { ActionButton } from '@/components/actions';
 import { Card, Page } from '@/components/Page';
 import { EmptyState, ErrorState, Loading, Notice } from '@/components/states';
@@ -24,7 +24,11 @@ export default function RegionsPage() {
   const servers = useList(SERVERS);
   const regions = useList(REGIONS);
   const clusterList = useList(CLUSTERS);
-  const summary = useMemo(() => summarizeRegions(servers.items, regions.items), [servers.items, regions.items]);
+  const groups = useList(STORE_GROUPS);
+  const summary = useMemo(
+    () => summarizeRegions(servers.items, regions.items, groups.items),
+    [servers.items, regions.items, groups.items],
+  );
   const stale = useStore(connection).state === 'lost' || servers.stale;
   const [, update] = useSearchParams();
 

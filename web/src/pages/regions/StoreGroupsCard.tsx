@@ -89,18 +89,29 @@ function lagOf({ status }: StoreGroup): number | undefined {
   return lags.length > 0 ? Math.max(...lags) : undefined;
 }
 
+/** Returns true if a replica responds. Only replicas know how much a group holds. */
+function isMeasured({ status }: StoreGroup): boolean {
+  return (status?.members ?? []).some(({ online }) => online);
+}
+
 const COLUMNS: Column<StoreGroup>[] = [
   { id: 'name', header: 'Name', value: ({ metadata }) => metadata.name },
   { id: 'status', header: 'Status', essential: true, width: 140, cell: (group) => <GroupStatus group={group} /> },
   { id: 'servers', header: 'Replicas', value: serversOf },
   { id: 'leader', header: 'Leader', width: 110, value: ({ status }) => status?.leader },
-  { id: 'tenants', header: 'Tenant clusters', width: 130, value: ({ status }) => status?.tenants },
+  {
+    id: 'tenants',
+    header: 'Tenant clusters',
+    width: 130,
+    value: ({ status }) => status?.tenants,
+    cell: (group) => (isMeasured(group) ? (group.status?.tenants ?? 0) : 'Unknown'),
+  },
   {
     id: 'size',
     header: 'Size',
     width: 90,
     value: ({ status }) => status?.bytes,
-    cell: ({ status }) => formatBytes(status?.bytes ?? 0),
+    cell: (group) => (isMeasured(group) ? formatBytes(group.status?.bytes ?? 0) : 'Unknown'),
   },
   { id: 'lag', header: 'Lag (entries)', width: 110, wideOnly: true, value: lagOf },
   { id: 'actions', header: 'Actions', width: 100, align: 'right', cell: (group) => <RepairButton group={group} /> },

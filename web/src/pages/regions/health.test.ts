@@ -1,11 +1,19 @@
 import { describe, expect, test } from 'vitest';
-import type { Region } from '@/api/resources';
+import type { Region, StoreGroup } from '@/api/resources';
 import { summarizeRegions } from './health';
 import { formatRoundTrip, regionLinks } from './links';
 import { preferenceChanges } from './preference';
 import { servers } from './testing';
 
 describe('summarizeRegions', () => {
+  test('a lost store group counts although all servers respond', () => {
+    const lost = { metadata: { name: 'us-local' }, status: { established: true } } as StoreGroup;
+    expect(summarizeRegions(servers('ap:v eu:L'), [], [lost])).toMatchObject({
+      state: 'Degraded',
+      problems: ['Store group us-local is not ready.'],
+    });
+  });
+
   test.each([
     ['eu:L', 'Healthy', 0, 0, 'eu'],
     ['eu:Lvv', 'Healthy', 1, 0, 'eu'],

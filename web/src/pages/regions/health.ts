@@ -1,4 +1,4 @@
-import type { Region, Server } from '@/api/resources';
+import type { Region, Server, StoreGroup } from '@/api/resources';
 import type { Tone } from '@/components/Badge';
 import { cutOffSince, plural, sentence } from '@/lib/format';
 
@@ -189,8 +189,19 @@ function problemsOf(regions: RegionHealth[], leaderless: Group[]): string[] {
   ];
 }
 
+/** A regional group can be lost although all servers respond, because its own have been removed. */
+function groupProblems({ metadata, spec, status }: StoreGroup): string[] {
+  if (spec?.class === 'MultiRegion' || !status?.established) return [];
+  if (!status.ready) return [`Store group ${metadata.name} is not ready.`];
+  return status.restoreCommand ? [`Store group ${metadata.name} needs a restore.`] : [];
+}
+
 /** Returns the health of the regions and of the quorum. Without `regions`, those that have no server are left out. */
-export function summarizeRegions(servers: readonly Server[], regions: readonly Region[] = []): RegionsSummary {
+export function summarizeRegions(
+  servers: readonly Server[],
+  regions: readonly Region[] = [],
+  storeGroups: readonly StoreGroup[] = [],
+): RegionsSummary {
   const leaderNames = GROUPS.map((_, id) => leaderOf(servers, id));
   const all = servers.map((server) => serverHealth(server, leaderNames, servers));
   all.sort((a, b) => collator.compare(a.region, b.region) || collator.compare(a.name, b.name));
@@ -202,7 +213,7 @@ export function summarizeRegions(servers: readonly Server[], regions: readonly R
 
   const quorum = quorumOf(health);
   const leaderless = quorum.held ? GROUPS.filter((_, id) => !leaderNames[id]) : [];
-  const problems = problemsOf(health, leaderless);
+  const problems = [...problemsOf(health, leaderless), ...storeGroups.flatMap(groupProblems)];
 
   let state: RegionsSummary['state'] = problems.length > 0 ? 'Degraded' : 'Healthy';
   if (leaderless.length > 0) state = 'No leader';
