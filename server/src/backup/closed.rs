@@ -21,21 +21,21 @@ pub(super) fn key_spaces(node: &Node, groups: &[GroupId]) -> BTreeSet<String> {
     spaces.filter(|(_, state)| state.restoring).map(|(id, _)| id).collect()
 }
 
-/// Returns the tenant clusters that have their data in one of the `closed` key spaces.
+/// Returns the tenant clusters that have their data in one of the key spaces `ids`.
 ///
 /// The restore of a group leaves other key spaces closed for good, which is no loss: those of deleted tenant clusters,
 /// and of those that keep their state in their host.
 pub(super) async fn tenants(
     objects: &Objects,
-    closed: &BTreeSet<String>,
+    ids: &BTreeSet<String>,
 ) -> Result<Vec<Stored<VirtualClusterInstance>>, ObjectError> {
     let mut tenants = Vec::new();
-    if closed.is_empty() {
+    if ids.is_empty() {
         return Ok(tenants);
     }
 
-    let is_closed = |store: &TenantStore| closed.contains(&store.spec.tenant);
-    for store in objects.api().local().select(is_closed).await? {
+    let is_listed = |store: &TenantStore| ids.contains(&store.spec.tenant);
+    for store in objects.api().local().select(is_listed).await? {
         let instances = objects.api::<VirtualClusterInstance>().local();
         let tenant = instances
             .within(&store.key.namespace)

@@ -7,7 +7,6 @@
 use super::closed;
 use super::online::LiveBackups;
 use super::residency::{Bindings, GroupTenants};
-use hanse_api::Timestamp;
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::backup_schedule::{BACKUP_SCHEDULE_NAME, BackupSchedule, BackupScheduleSpec};
 use hanse_api::fleet::backup_status::{
@@ -17,6 +16,8 @@ use hanse_api::fleet::storage::BUILT_IN;
 use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::kinds::{BACKUP_STATES, RETAINED_STORES, TENANT_STORES};
 use hanse_api::services::retention::{Schedule, ScheduleError};
+use hanse_api::tenants::{Phase, VirtualClusterInstance};
+use hanse_api::{Conditions as _, Timestamp};
 use hanse_base::backoff::Backoff;
 use hanse_base::clock::SharedClock;
 use hanse_base::supervisor::error_chain;
@@ -39,6 +40,8 @@ const OBJECT_NAME: &str = "installation";
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Interval between checks of which servers have the newest backup.
 const LOCATE_INTERVAL: Duration = Duration::from_secs(30);
+/// Time after the first backup of a series for which it is replaced once its tenants have become ready.
+const MAX_START_TIME: Duration = Duration::from_secs(600);
 /// The interval doubles with each failure.
 const BACKOFF: Backoff = Backoff::new(CHECK_INTERVAL, Duration::from_secs(900));
 /// Maximum number of tenants in [`LatestTenants`]. Other series keep their last copy of any further ones.
@@ -312,8 +315,7 @@ impl ScheduledBackups {
             return Ok(true);
         }
         if status.newest().is_none_or(|newest| newest.is_complete()) {
-            let lacks_first_tenant = state.spec.ids.is_empty() && self.has_tenant_data(series);
-            return Ok(lacks_first_tenant || status.awaits_external_copy());
+            return Ok(status.awaits_external_copy() || Box::pin(self.lacks_first_tenant(series, state)).await?);
         }
 
         // A complete backup can follow an incomplete one.
@@ -321,11 +323,41 @@ impl ScheduledBackups {
         Ok(closed::tenants(&self.objects, &key_spaces).await?.is_empty())
     }
 
-    /// Returns true if a backup of `series` would certainly have a tenant.
-    fn has_tenant_data(&self, series: &Series) -> bool {
+    /// Returns true if a tenant of `series` has started, and the newest backup has none that had. An API server writes
+    /// its first keys well before it is ready.
+    async fn lacks_first_tenant(&self, series: &Series, state: &BackupState) -> Result<bool, ObjectError> {
+        if state.spec.ids.is_empty() {
+            let tenants = closed::tenants(&self.objects, &self.filled_key_spaces(series)).await?;
+            return Ok(tenants.iter().any(|tenant| has_started(tenant)));
+        }
+
+        // A store group that is created for a tenant takes its first backup while that tenant starts.
+        let [first] = state.status.backups.as_slice() else {
+            return Ok(false);
+        };
+        if self.clock.wall().since(first.time) > MAX_START_TIME {
+            return Ok(false);
+        }
+
+        let ids = BTreeSet::from_iter(state.spec.ids.iter().cloned());
+        let tenants = closed::tenants(&self.objects, &ids).await?;
+        let ready = tenants
+            .iter()
+            .filter_map(|tenant| tenant.status.conditions.met("Ready"));
+        let earliest = ready.map(|condition| condition.last_transition_time).min();
+
+        // The time of a backup has only whole seconds.
+        Ok(earliest.is_some_and(|time| time.since(first.time) >= Duration::from_secs(1)))
+    }
+
+    /// Returns the IDs of the key spaces that a backup of `series` would certainly have.
+    fn filled_key_spaces(&self, series: &Series) -> BTreeSet<String> {
         let stores = series.store_groups.iter().filter_map(|group| self.node.store(*group));
-        let mut spaces = stores.flat_map(|store| store.machine().tenants());
-        spaces.any(|(_, space)| space.ownership() == Ownership::Active && !space.restoring && space.live_keys > 0)
+        stores
+            .flat_map(|store| store.machine().tenants())
+            .filter(|(_, space)| space.ownership() == Ownership::Active && !space.restoring && space.live_keys > 0)
+            .map(|(id, _)| id)
+            .collect()
     }
 
     /// Reads the storage, takes a backup if one is due, and applies the retention. Records what is stored in `state`.
@@ -549,6 +581,11 @@ impl ScheduledBackups {
     }
 }
 
+/// Returns true if the API server of `tenant`, which has data, is not still writing its first objects.
+fn has_started(tenant: &VirtualClusterInstance) -> bool {
+    tenant.status.phase == Phase::Ready || tenant.status.is_asleep()
+}
+
 /// Returns where `backup` is kept, or `None` if there is none or that is unknown.
 async fn locate(storage: &Storage, backup: Option<&backups::Backup>) -> Option<BackupLocation> {
     let name = &backup?.name;
@@ -601,4 +638,22 @@ fn families(status: &BackupStatus) -> Vec<MetricFamily> {
             latest.map_or(0, |backup| backup.size_bytes),
         ),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tenant_is_worth_a_backup_once_it_is_ready_or_asleep() {
+        let mut tenant: VirtualClusterInstance = serde_json::from_str(r#"{"metadata": {"name": "bank"}}"#).unwrap();
+        assert!(!has_started(&tenant));
+
+        tenant.status.phase = Phase::Ready;
+        assert!(has_started(&tenant));
+
+        tenant.status.phase = Phase::Sleeping;
+        tenant.status.sleep.sleeping_since = Some(Timestamp::default());
+        assert!(has_started(&tenant));
+    }
 }
