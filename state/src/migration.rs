@@ -12,6 +12,9 @@
 //!
 //! Only a sealed source exports the last page, so before the seal the source aborts on its own. A migration does not
 //! wait for a group whose copy can no longer serve. That copy is erased later, with [`erase_leftover`].
+//!
+//! A key space that awaits a restore is never pinned or exported, and no target accepts it as a source. Its migration
+//! is aborted, unless the target was activated before the source lost the data.
 
 use crate::error::StoreError;
 use crate::key_spaces::KeySpaces;
@@ -118,8 +121,8 @@ impl<'a> Migration<'a> {
     ///
     /// # Errors
     ///
-    /// Returns an error if a group is unavailable, the key space is being restored, or a later migration has begun.
-    /// Retry soon, because the source may be sealed.
+    /// Returns an error if a group is unavailable, or a later migration has begun. Retry soon, because the source may
+    /// be sealed.
     pub async fn step(&self) -> Result<Progress, StoreError> {
         let reason = match self.advance().await {
             Err(StoreError::MigrationRejected(reason)) => reason,

@@ -60,6 +60,16 @@ fn has_data(owner: &SpaceState) -> bool {
     owner.ownership() == Ownership::Active && !owner.restoring
 }
 
+/// Returns true if `copy`, which is in `group`, has all data. A repair also seals a source that has lost it.
+async fn is_complete(ctx: &StepCtx, group: u32, copy: &ClosedCopy) -> Result<bool, StepError> {
+    if copy.ownership() != Ownership::Sealed {
+        return Ok(false);
+    }
+
+    let state = ctx.tenants.in_group(GroupId(group)).describe(&copy.tenant).await;
+    Ok(!state.map_err(StepError::TenantStore)?.restoring)
+}
+
 /// Erases `copy`, which is in `group`, unless the tenant cluster of `store` needs it.
 async fn settle_closed(
     ctx: &StepCtx,
@@ -70,7 +80,9 @@ async fn settle_closed(
     if store.is_some_and(|store| uses_group(store, group)) {
         return Ok(());
     }
-    if let Some(store) = store.filter(|_| copy.ownership() == Ownership::Sealed) {
+    if let Some(store) = store
+        && is_complete(ctx, group, copy).await?
+    {
         match owner_state(ctx, store).await {
             Some(owner) if has_data(&owner) => {}
             Some(owner) if owner.lost => return reopen(ctx, group, copy, store.clone()).await,

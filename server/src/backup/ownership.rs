@@ -259,10 +259,12 @@ mod tests {
     #[test]
     fn recovery_serves_no_copy_that_a_regional_group_may_have_replaced() {
         let moving = r#""group": 2, "migration": {"number": 1, "source": 2, "target": 4}"#;
+        let moving_on = r#""group": 3, "migration": {"number": 5, "source": 3, "target": 4}"#;
         // Group 2 has an active copy with this number. The revision of the TenantStore is below 1,000.
         for (case, fields, number, owner, is_served) in [
             ("the replica lacks a move", r#""group": 4"#, 1, 4, false),
             ("the target may have taken over", moving, 1, 2, false),
+            ("the replica of the source lacks the data", moving_on, 1, 3, false),
             ("the registry lacks a move", r#""group": 4"#, 1000, 2, true),
         ] {
             let engine: SharedEngine = Arc::new(MemoryEngine::new());

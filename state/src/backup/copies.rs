@@ -20,6 +20,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SpaceCopy {
     is_live: bool,
+    /// False if it only stands in for lost data, or has never had any.
+    has_data: bool,
     /// Number of its latest migration.
     pub migration: u64,
     /// False at the source of a migration.
@@ -35,7 +37,8 @@ pub struct SpaceCopy {
 pub enum Part {
     /// It serves the key space. Without a complete copy, the key space stays closed until it is restored.
     Owner,
-    /// It is the source of the migration with this number, whose target may be serving already.
+    /// It is the source of the migration with this number, whose target may be serving already. It is sealed until the
+    /// target has been asked. Without a complete copy, it exports nothing, and also stays closed until it is restored.
     Source(u64),
     /// It has no data of the key space.
     None,
@@ -51,6 +54,11 @@ pub(super) fn is_complete(view: &dyn Reader, group: GroupId, record: &SpaceRecor
     })
 }
 
+/// Returns true if the key space with `record` is closed because it has no data, and no restore has begun.
+fn is_lost(record: &SpaceRecord) -> bool {
+    record.restore.is_some_and(|restore| restore.id == AWAITING_RESTORE)
+}
+
 /// Returns the newest complete copy in `groups` of each key space that one of them knows, by tenant ID.
 ///
 /// # Errors
@@ -61,14 +69,16 @@ pub fn newest(view: &dyn Reader, groups: &[GroupId]) -> Result<BTreeMap<String, 
     for group in groups.iter().copied() {
         for (name, record) in list_spaces(view, group)? {
             let prefix = name.engine_prefix(group);
+            let has_rows = view
+                .cursor(Cf::Key, &prefix, &keys::prefix_end(&prefix))?
+                .current()
+                .is_some();
             let copy = SpaceCopy {
                 is_live: record.fence != DROPPED_FENCE,
+                has_data: !is_lost(&record) && (has_rows || record.owner.number > 0),
                 migration: record.owner.number,
                 is_settled: record.owner.floor.is_none(),
-                has_rows: view
-                    .cursor(Cf::Key, &prefix, &keys::prefix_end(&prefix))?
-                    .current()
-                    .is_some(),
+                has_rows,
                 group,
             };
 
@@ -142,7 +152,9 @@ pub fn assign(
     let revision = group_head(view, group)?.revision;
     record.owner = match (part, before) {
         _ if record.fence == DROPPED_FENCE => return Ok(false),
-        (Part::None, Ownership::Absent) | (Part::None | Part::Source(_), Ownership::Moved) => return Ok(false),
+        (Part::None, Ownership::Absent | Ownership::Moved) => return Ok(false),
+        // With a lower number, the replica has missed the return of the key space, and has not released it since.
+        (Part::Source(migration), Ownership::Moved) if number >= migration => return Ok(false),
         (Part::None, _) => Owner::settled(Ownership::Moved, number),
         (Part::Owner, _) => Owner::settled(Ownership::Active, number),
         (Part::Source(number), _) => Owner {
@@ -167,7 +179,7 @@ pub fn assign(
     batch.put(Cf::Meta, keys::space_meta_key(group, &name), record.encode());
     engine.write(batch, false)?;
 
-    Ok(record.restore.is_some_and(|restore| restore.id == AWAITING_RESTORE))
+    Ok(is_lost(&record))
 }
 
 /// The last command that a replica has applied.

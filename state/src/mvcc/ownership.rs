@@ -52,6 +52,15 @@ impl SpaceState {
         }
     }
 
+    /// Fails if the key space awaits a restore or is being restored, because a copy of it would serve without its data.
+    pub(crate) fn check_movable(&self) -> Result<(), StoreError> {
+        if self.restoring {
+            let reason = "its data is missing; move it again after it has been restored";
+            return Err(StoreError::MigrationRejected(reason.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Returns the revision from which migration `number` copies history, or `None` unless it is in progress.
     pub(crate) fn floor(&self, number: u64) -> Option<i64> {
         self.owner

@@ -22,18 +22,27 @@ const PAGES_PER_HASH: u64 = 8;
 const LEASE_BYTES: u64 = 32;
 
 impl Machine {
-    /// Reads one page. Fails with [`StoreError::NotOwner`] unless the migration is in progress.
+    /// Reads one page. Fails with [`StoreError::NotOwner`] unless the migration is in progress, and with
+    /// [`StoreError::MigrationRejected`] if a repair or a recovery has left this group without the data to continue it.
     pub(crate) fn export_page(&self, tenant: &str, request: ExportRequest) -> Result<ExportPage, StoreError> {
         let space = self.shared.tenant_space(tenant)?;
         let _guard = self.shared.install_lock.read();
         let state = self.shared.describe(&space);
-        state.floor(request.number).ok_or_else(|| space.not_owner())?;
+        let floor = state.floor(request.number).ok_or_else(|| space.not_owner())?;
+        state.check_movable()?;
+
+        // A repair or a recovery raises the floor, so the changes since the cursor may have been pruned.
+        let next = request.cursor.unwrap_or_default();
+        if next.revision < floor {
+            let reason = "its store group was repaired or recovered during the move; try again";
+            return Err(StoreError::MigrationRejected(reason.to_owned()));
+        }
 
         let reader = PageReader {
             engine: self.shared.engine.as_ref(),
             space: &space,
             remaining: request.max_bytes.clamp(1, MAX_PAGE_BYTES).into(),
-            next: request.cursor.unwrap_or_default(),
+            next,
             page: ExportPage::default(),
         };
         let page = reader.read(state);

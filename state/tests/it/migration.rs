@@ -5,11 +5,13 @@ use crate::support::{Fixture, put, range};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_meta::StoreLimits;
+use hanse_state::backup::copies::{self, Part};
 use hanse_state::engine::{Cf, MemoryEngine, WriteBatch};
 use hanse_state::key_spaces::require_ownership;
 use hanse_state::migration::{Migration, Progress, erase_leftover};
 use hanse_state::mvcc::export::ExportItem;
 use hanse_state::pb::command::{ChangeSpace, Ownership, Step, change_space::Action};
+use hanse_state::pb::command::{RestoreBegin, RestoreSpace, restore_space};
 use hanse_state::{Access, GroupId, KeySpaces, LocalKeySpaces, Store, StoreError, WatchItem, WatchRequest, pb};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -342,4 +344,80 @@ async fn damaged_copy_is_not_activated() {
     let progress = drive(&source, &target, 1, false).await.unwrap();
     assert!(matches!(progress, Progress::Aborted { reason } if reason.contains("hash")));
     assert!(serves(&source) && !serves(&target));
+}
+
+/// Restarts `group` with its `part` in the tenant's key space, as a repair or a recovery does.
+async fn repair(group: Fixture, part: Part) -> Fixture {
+    let id = group.store.machine().group();
+    let engine = group.writer.engine().clone();
+    group.stop().await;
+    copies::assign(&engine, id, "t", part, 3, LIMITS).unwrap();
+    Fixture::for_group(id, engine)
+}
+
+#[tokio::test]
+async fn move_of_a_key_space_that_awaits_a_restore_is_aborted() {
+    for (case, has_left, part) in [
+        ("the move began before the repair", false, Part::Source(2)),
+        ("the move began after the repair", false, Part::Owner),
+        ("the replica has missed the tenant's return", true, Part::Source(2)),
+    ] {
+        let source = group(2, has_left).await;
+        if has_left {
+            let other = group(4, false).await;
+            assert_eq!(drive(&source, &other, 1, false).await, Ok(Progress::Activated));
+        }
+        let source = repair(source, part).await;
+        let target = group(3, false).await;
+
+        let ended = drive(&source, &target, 2, false).await;
+        assert!(matches!(ended, Ok(Progress::Aborted { .. })), "{case}: {ended:?}");
+        assert!(!serves(&source) && !serves(&target), "{case}");
+
+        let begin = RestoreSpace {
+            id: 1,
+            step: 0,
+            action: Some(restore_space::Action::Begin(RestoreBegin {})),
+        };
+        let begun = spaces(&source).restore(&tenant(), begin).await;
+        assert!(begun.is_ok(), "{case}: {begun:?}");
+    }
+}
+
+#[tokio::test]
+async fn move_completes_if_its_source_loses_the_data_after_the_activation() {
+    for abort in [false, true] {
+        let source = group(2, true).await;
+        let target = group(3, false).await;
+        put(&source.store, &tenant(), "k", "v").await;
+        assert_eq!(drive(&source, &target, 1, false).await, Ok(Progress::Activated));
+
+        let source = repair(group(2, false).await, Part::Source(1)).await;
+        assert_eq!(drive(&source, &target, 1, abort).await, Ok(Progress::Activated));
+        assert!(!serves(&source) && serves(&target));
+        assert_eq!(target.store.machine().describe("t").unwrap().live_keys, 1);
+    }
+}
+
+#[tokio::test]
+async fn copy_does_not_continue_from_a_repaired_source() {
+    for has_data in [false, true] {
+        let source = group(2, true).await;
+        let target = group(3, false).await;
+        for key in 0..20 {
+            put(&source.store, &tenant(), &key.to_string(), "v").await;
+        }
+        let from = spaces(&source);
+        let to = spaces(&target);
+        let begun = Migration::new(&*from, &*to, "t", 1).with_page_bytes(1).step().await;
+        assert!(matches!(begun, Ok(Progress::Copying { .. })), "{begun:?}");
+        drop(from);
+
+        let replica = if has_data { source } else { group(2, false).await };
+        let source = repair(replica, Part::Source(1)).await;
+        let ended = drive(&source, &target, 1, false).await;
+        assert!(matches!(ended, Ok(Progress::Aborted { .. })), "{ended:?}");
+        assert_eq!(serves(&source), has_data);
+        assert!(!serves(&target));
+    }
 }

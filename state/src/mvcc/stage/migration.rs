@@ -100,9 +100,7 @@ impl Stage {
         let settled = |ownership| Owner::settled(ownership, number);
         match (action, ownership) {
             (Action::Pin(_), Active) if is_new => {
-                if space.is_restoring() {
-                    return Err(space.restoring_error());
-                }
+                shared.describe(space).check_movable()?;
                 let mut pinned = settled(Active);
                 pinned.floor = Some(space.staged_compact_revision());
                 self.set_owner(shared, space, pinned);
@@ -125,6 +123,7 @@ impl Stage {
             (Action::Abort(_), _) if replaceable => self.erase(shared, space, settled(Moved)),
             (Action::Discard(_), _) if number >= owner.number => self.erase(shared, space, settled(Moved)),
             (Action::Prepare(source), _) if replaceable => {
+                source.check_movable()?;
                 let floor = source.floor(number).ok_or_else(|| space.not_owner())?;
                 let cursor = Cursor {
                     revision: floor.max(0),
@@ -227,6 +226,8 @@ impl Stage {
     }
 
     fn activate(&mut self, space: &Arc<Space>, source: SpaceState) -> Result<(), StoreError> {
+        source.check_movable()?;
+
         let live = space.live();
         if (live.keys, live.bytes) != (source.live_keys, source.live_bytes) {
             let reason = "the copy has a different size than the original; try again";
