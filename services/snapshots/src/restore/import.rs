@@ -6,7 +6,7 @@
 
 use super::copy::{self, CopyCtx, Origin, Progress};
 use super::rules::Mode;
-use super::{COMPLETE_FENCE, Failure, POLL_INTERVAL, staging_id};
+use super::{COMPLETE_FENCE, Failure, POLL_INTERVAL, failure_notice, staging_id};
 use futures::StreamExt as _;
 use hanse_api::fleet::{StoreLimits, TenantStore, TenantStoreSpec};
 use hanse_api::services::restore::{RestorePhase, RestoreStatus};
@@ -18,9 +18,9 @@ use hanse_api::tenants::loss::ANY_LOSS;
 use hanse_api::tenants::request::TenantRequest;
 use hanse_base::clock::{SharedClock, timeout};
 use hanse_base::rng::SharedRng;
-use hanse_controller::StepError;
+use hanse_controller::{Recorder, StepError};
 use hanse_crypto::seal::Sealer;
-use hanse_state::objects::{ObjectError, ObjectKey, Objects};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, retry_on_conflict};
 use hanse_state::{Access, GroupId, KeySpaces, StoreError};
 use hanse_storage::ByteStream;
 use std::sync::Arc;
@@ -91,20 +91,36 @@ impl Importer {
         };
         restore.enter(RestorePhase::Verifying, restore.started_at);
 
-        let record = |tenant: &mut VirtualClusterInstance| {
-            if let Some(problem) = blocker(tenant, uid) {
-                return Err(conflict(key, problem));
-            }
-            let request = TenantRequest::Restore {
-                restore: Box::new(restore.clone()),
-                confirmed_loss: ANY_LOSS.to_owned(),
-            };
-            home::submit(tenant, None, request);
-            Ok(())
-        };
-        let tenants = self.objects.api().within(&key.namespace);
-        tenants.update_with(&key.name, record).await?;
+        retry_on_conflict(|| Box::pin(self.submit(key, uid, &restore))).await?;
         Ok(restore)
+    }
+
+    /// Makes `restore` that of the tenant cluster, and records the failure of a snapshot's restore that it replaces.
+    async fn submit(&self, key: &ObjectKey, uid: &str, restore: &RestoreStatus) -> Result<(), ObjectError> {
+        let tenants = self.objects.api::<VirtualClusterInstance>().within(&key.namespace);
+        let mut tenant = tenants.get(&key.name).await?;
+        if let Some(problem) = blocker(&tenant, uid) {
+            return Err(conflict(key, problem));
+        }
+
+        let mut ops = Vec::new();
+        if let Some(other) = tenant.status.restore.as_deref()
+            && other.is_active()
+            && !other.from_backup
+        {
+            let problem = "the restore of a backup has taken its place; restore the snapshot again after that";
+            let notices = [failure_notice(other, problem)];
+            let events = Recorder::new(&self.objects, &self.clock, &self.rng);
+            ops = events.record(key.kind, &tenant.metadata, &notices).await?;
+        }
+
+        let request = TenantRequest::Restore {
+            restore: Box::new(restore.clone()),
+            confirmed_loss: ANY_LOSS.to_owned(),
+        };
+        home::submit(&mut tenant.object, None, request);
+        ops.push(tenant.update()?);
+        self.objects.commit(ops).await.map(drop)
     }
 
     /// Waits until the controller has recorded the staging key space. The tenant's store group and encryption keys do
@@ -141,16 +157,18 @@ impl Importer {
     }
 }
 
-/// Returns the reason why no backup can be imported into `tenant` now. An import replaces a restore that is still
-/// reading its file, so that an interrupted command can be repeated at once.
+/// Returns the reason why no backup can be imported into `tenant` now. An import replaces a restore that is not
+/// committed, because that may wait for a lost host or storage, or for the upload of an interrupted command.
 fn blocker(tenant: &VirtualClusterInstance, uid: &str) -> Option<&'static str> {
     if tenant.metadata.uid != uid || tenant.metadata.deletion_timestamp.is_some() {
         return Some("it is being deleted");
     }
 
+    let must_end =
+        |other: &RestoreStatus| other.phase == RestorePhase::Replacing || (other.is_clone() && other.is_active());
     match tenant.status.restore.as_deref() {
-        Some(other) if !other.is_replaceable() => Some("another restore is in progress; wait until it has ended"),
-        Some(other) if other.holds_tenant() => Some("it is a clone that has failed; delete it"),
+        Some(other) if must_end(other) => Some("another restore is in progress; wait until it has ended"),
+        Some(other) if other.is_clone() && other.holds_tenant() => Some("it is a clone that has failed; delete it"),
         Some(_) | None => unsupported_reason(tenant),
     }
 }

@@ -3,12 +3,13 @@
 use super::copy::{self, CopyCtx, Progress};
 use super::import::{IDLE_TIMEOUT, MARKER_KEY};
 use super::rules::Mode;
-use super::{COMPLETE_FENCE, Failure, POLL_INTERVAL, Restores, staging_id, working_region};
+use super::{COMPLETE_FENCE, Failure, POLL_INTERVAL, Restores, failure_notice, staging_id, working_region};
 use crate::checks::{self, Depth};
 use bytes::Bytes;
 use hanse_api::Reason;
 use hanse_api::fleet::internal::StagingSpace;
 use hanse_api::fleet::{StoreLimits, TenantStore};
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::services::restore::{RESTORED_KEY, RestorePhase, RestoreStatus};
 use hanse_api::services::snapshot::{Snapshot, SnapshotPhase, SnapshotTrigger};
 use hanse_api::services::snapshot_rules::{self, check_version};
@@ -315,7 +316,14 @@ impl Job<'_> {
             committed: false,
         });
         let ops = vec![store.update()?];
-        let outcome = self.enter(RestorePhase::Completed, ops).await?;
+        let complete = |restore: &mut RestoreStatus| {
+            restore.enter(RestorePhase::Completed, self.ctx.clock.wall());
+            // A member whose own restore was replaced must not take this one for it.
+            if restore.from_backup {
+                restore.message.push_str(" from a backup, not from a snapshot");
+            }
+        };
+        let outcome = self.update_status(&complete, ops).await?;
 
         self.restores.results.with_label_values(&["completed"]).inc();
         let elapsed = self.ctx.clock.wall().since(self.restore.started_at);
@@ -361,7 +369,12 @@ impl Job<'_> {
             restore.message = format!("{problem}; {effect}");
             restore.safety_snapshot.clear();
         };
-        let outcome = self.update_status(&change, Vec::new()).await?;
+        let notices = [failure_notice(&self.restore, problem)];
+        let events = self.ctx.events();
+        let ops = events
+            .record(VIRTUAL_CLUSTER_INSTANCES, &self.tenant.metadata, &notices)
+            .await?;
+        let outcome = self.update_status(&change, ops).await?;
 
         tracing::warn!(tenant = %self.key, problem, "restore failed");
         self.restores.results.with_label_values(&["failed"]).inc();

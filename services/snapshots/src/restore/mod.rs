@@ -27,6 +27,7 @@ pub use import::Importer;
 use crate::files::Files;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
+use hanse_api::event::Notice;
 use hanse_api::fleet::TenantStore;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::services::restore::{RestorePhase, RestoreStatus};
@@ -47,6 +48,16 @@ const MAX_READS: usize = 4;
 /// Fence of a staging key space that has all data of its restore. It is set after the last write, so a replica that
 /// lacks any of the data also lacks this fence. Only the fence of a dropped key space is higher.
 const COMPLETE_FENCE: u64 = u64::MAX - 1;
+
+/// Returns the event about a `restore` that has ended because of `problem`. The next restore overwrites its status.
+fn failure_notice(restore: &RestoreStatus, problem: &str) -> Notice {
+    let message = if restore.from_backup {
+        format!("the backup was not restored: {problem}")
+    } else {
+        format!("snapshot {} was not restored: {problem}", restore.snapshot)
+    };
+    Notice::warning("RestoreFailed", message)
+}
 
 /// Reason why a phase did not finish.
 #[derive(Debug)]

@@ -7,8 +7,9 @@ use crate::restore::{Importer, job, staging_id};
 use crate::testing::context_on;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use hanse_api::event::Event;
 use hanse_api::fleet::{StoreLimits, TenantStore, TenantStoreSpec};
-use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{EVENTS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::services::restore::{RestorePhase, RestoreStatus};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_base::clock::testing::ManualClock;
@@ -105,6 +106,31 @@ impl Fixture {
     async fn store(&self) -> TenantStoreSpec {
         let stores = self.ctx.objects.api::<TenantStore>().within("p-default");
         stores.get("shop").await.unwrap().object.spec
+    }
+
+    /// Records the restore of the snapshot `monday`, which is in a lost region, in `phase`.
+    async fn begin_snapshot_restore(&self, phase: RestorePhase) {
+        let mut waiting = RestoreStatus {
+            id: "waiting".to_owned(),
+            snapshot: "monday".to_owned(),
+            snapshot_region: "lost".to_owned(),
+            ..RestoreStatus::default()
+        };
+        waiting.enter(phase, self.ctx.clock.wall());
+
+        let request = |tenant: &mut VirtualClusterInstance| {
+            tenant.status.restore = Some(Box::new(waiting.clone()));
+            Ok(())
+        };
+        let tenants = self.ctx.objects.api().within("p-default");
+        tenants.update_with("shop", request).await.unwrap();
+    }
+
+    /// Returns the message of the event about a failed restore.
+    async fn failure_event(&self) -> String {
+        let key = ObjectRef::new("p-default", "shop.restorefailed").key(EVENTS);
+        let stored = self.ctx.objects.get_local(&key).await.unwrap().unwrap();
+        serde_json::from_slice::<Event>(&stored.value).unwrap().message
     }
 
     async fn is_dropped(&self, restore: &RestoreStatus) -> bool {
@@ -254,27 +280,37 @@ async fn lost_data_is_restored_from_the_backup_of_its_group() {
 }
 
 #[tokio::test]
-async fn import_replaces_the_restore_of_a_snapshot_in_a_lost_region() {
+async fn import_replaces_an_uncommitted_restore_and_reports_its_failure() {
+    for phase in [RestorePhase::Verifying, RestorePhase::Stopping] {
+        let fixture = Fixture::new().await;
+        let file = fixture.backup_and_change().await;
+        fixture.begin_snapshot_restore(phase).await;
+
+        fixture.upload(&file).await.unwrap();
+        assert!(fixture.finish().await.message.contains("not from a snapshot"));
+
+        assert_eq!(fixture.node().await, "saved");
+        assert!(fixture.failure_event().await.contains("monday was not restored"));
+    }
+}
+
+#[tokio::test]
+async fn failure_of_a_committed_restore_is_still_known_after_an_import() {
     let fixture = Fixture::new().await;
     let file = fixture.backup_and_change().await;
 
-    let mut waiting = RestoreStatus {
-        id: "waiting".to_owned(),
-        snapshot_region: "lost".to_owned(),
-        ..RestoreStatus::default()
+    // Its staging key space is lost.
+    fixture.begin_snapshot_restore(RestorePhase::Replacing).await;
+    let failed = async {
+        while fixture.status().await.is_active() {
+            yield_now().await;
+        }
     };
-    waiting.enter(RestorePhase::Verifying, fixture.ctx.clock.wall());
-    let request = |tenant: &mut VirtualClusterInstance| {
-        tenant.status.restore = Some(Box::new(waiting.clone()));
-        Ok(())
-    };
-    let tenants = fixture.ctx.objects.api().within("p-default");
-    tenants.update_with("shop", request).await.unwrap();
+    fixture.with_coordinator(failed).await;
 
     fixture.upload(&file).await.unwrap();
     fixture.finish().await;
-
-    assert_eq!(fixture.node().await, "saved");
+    assert!(fixture.failure_event().await.contains("monday was not restored"));
 }
 
 #[tokio::test]
