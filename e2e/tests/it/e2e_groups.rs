@@ -43,6 +43,14 @@ pub fn wait_for_group(site: &Installation, what: &str, holds: impl Fn(&Value) ->
     })
 }
 
+fn wait_for_autonomy(site: &Installation) -> Result<()> {
+    eventually("the autonomy of bank", || {
+        let store = site.json("get bank")?["status"]["store"].take();
+        ensure!(store["autonomous"] == true, "{store}");
+        Ok(())
+    })
+}
+
 /// Waits until `group` can be repaired from `source`, and repairs it.
 pub fn repair(site: &Installation, group: &str, source: &str) -> Result<()> {
     wait_for_text(source, || step(site, &format!("store-group repair {group} --dry-run")))?;
@@ -381,17 +389,44 @@ fn take_first_backup(site: &Installation) -> Result<()> {
     wait_for_text("Completed", || site.hanse("backup list --store-group eu-local"))
 }
 
+/// Creates and backs up bank. Returns the server with its only replica, which the installation does not depend on.
+fn back_up_bank_on_one_server(site: &Installation) -> Result<JoiningServer> {
+    create_unscheduled_bank(site)?;
+    take_first_backup(site)?;
+
+    let server = join_eu(site, "eu-2", 4)?;
+    let watermark = wait_for_replica(site, &site.region_dir("eu").join("server"))?;
+    step(site, "store-group update eu-local --voters eu-2 --yes")?;
+    eventually("the erasure", || !watermark.exists())?;
+    Ok(server)
+}
+
+#[test]
+fn pending_move_waits_until_a_repair_has_restored_the_data() -> Result<()> {
+    let site = Installation::up()?;
+    let server = back_up_bank_on_one_server(&site)?;
+    wait_for_autonomy(&site)?;
+
+    // The lost group cannot hand bank back, so the move does not begin.
+    drop(server);
+    step(&site, "move bank --store-group us --no-wait --yes")?;
+    let store = site.json("get bank")?["status"]["store"].take();
+    ensure!(store["migration"]["phase"] == "Pending", "{store}");
+
+    repair(&site, "eu-local", "the backup")?;
+    eventually("the move", || {
+        let store = site.json("get bank")?["status"]["store"].take();
+        ensure!(store["group"] == "us" && store["migration"].is_null(), "{store}");
+        Ok(())
+    })?;
+    wait_for_restored_data(&site, BANK)?;
+    site.finish()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_without_a_replica_is_repaired_from_its_scheduled_backup() -> Result<()> {
     let site = Installation::up()?;
-    create_unscheduled_bank(&site)?;
-    take_first_backup(&site)?;
-
-    // The only replica moves to a server that the installation does not depend on.
-    let server = join_eu(&site, "eu-2", 4)?;
-    let watermark = wait_for_replica(&site, &site.region_dir("eu").join("server"))?;
-    step(&site, "store-group update eu-local --voters eu-2 --yes")?;
-    eventually("the erasure", || !watermark.exists())?;
+    let server = back_up_bank_on_one_server(&site)?;
 
     let loss = || {
         let revision = eventually("a write", || write(&site, BANK, "lost"))?;
@@ -611,14 +646,7 @@ fn move_is_aborted_while_its_target_is_down() -> Result<()> {
     step(&site, "store-group create eu-local --region eu")?;
     step(&site, "store-group create us-local --region us")?;
     create_bank(&site)?;
-    let wait_for_autonomy = || {
-        eventually("the autonomy of bank", || {
-            let store = site.json("get bank")?["status"]["store"].take();
-            ensure!(store["autonomous"] == true, "{store}");
-            Ok(())
-        })
-    };
-    wait_for_autonomy()?;
+    wait_for_autonomy(&site)?;
 
     // Each fills about one page of the copy, whose progress is first reported after eight pages.
     site.write("page", "x".repeat(1_000_000))?;
@@ -634,7 +662,7 @@ fn move_is_aborted_while_its_target_is_down() -> Result<()> {
     lose_target_in_the_copy(&site)?;
     site.wait_for("(hanse doctor || true) | grep 'hanse move bank --project default --abort'")?;
     step(&site, "move bank --abort")?;
-    wait_for_autonomy()?;
+    wait_for_autonomy(&site)?;
     write(&site, BANK, "aborted")?;
 
     lose_target_in_the_copy(&site)?;
@@ -643,7 +671,7 @@ fn move_is_aborted_while_its_target_is_down() -> Result<()> {
     })?;
     step(&site, "region write-off us --yes")?;
     site.wait_for("hanse get bank | grep 'the new store group was lost'")?;
-    wait_for_autonomy()?;
+    wait_for_autonomy(&site)?;
     eventually("a write", || write(&site, BANK, "written-off"))?;
 
     step(&site, "move bank --store-group eu --yes")?;

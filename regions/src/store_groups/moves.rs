@@ -2,7 +2,7 @@
 //!
 //! A tenant cluster migrates on request, out of a group that it may no longer use, and from the built-in group to the
 //! default group of its region. A change of host migrates nothing. A migration and a restore both begin with a write of
-//! the `TenantStore`, so they exclude each other.
+//! the `TenantStore`, so they exclude each other. No migration begins from or to a group that is being repaired.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -179,6 +179,10 @@ impl StoreMoves {
         if is_busy || status.is_held_by_restore() || cache.groups.is_down(spec.group_id()) {
             return None;
         }
+        let target = cache.groups.by_id(target)?;
+        if needs_repair(current) || needs_repair(&target.object) {
+            return None;
+        }
 
         let running = running(cache);
         let used_slots = used_slots(&running, now);
@@ -192,7 +196,6 @@ impl StoreMoves {
             return Some(Plan::requeue(now.plus(TURN_INTERVAL)));
         }
 
-        let target = cache.groups.by_id(target)?;
         let reason = format!(
             "migrate from store group {} to {}",
             current.name(),
@@ -227,6 +230,11 @@ fn running(cache: &ManagementCache) -> Vec<Running<'_>> {
 fn used_slots(running: &[Running<'_>], now: Timestamp) -> usize {
     let starts = running.iter().filter_map(|migration| migration.started_at);
     starts.filter(|start| now < start.plus(SLOT_TIMEOUT)).count()
+}
+
+/// Returns true until the repair of `group` has ended. Its key spaces may still go back in time, or await their data.
+fn needs_repair(group: &StoreGroup) -> bool {
+    group.status.awaits_repair || group.status.active_repair().is_some()
 }
 
 fn is_bound(project: &CachedObject<Project>) -> bool {

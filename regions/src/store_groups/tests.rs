@@ -343,6 +343,24 @@ async fn sealed_copy_serves_again_if_a_repair_has_lost_the_data() {
 }
 
 #[tokio::test]
+async fn move_waits_for_the_repair_of_its_source_and_of_its_target() {
+    for name in ["eu", "eu-local"] {
+        let sim = upgraded().await;
+        let begin = |repaired: &mut Value| repaired["status"]["repair"] = json!({ "phase": "Restoring" });
+        sim.edit(group(name), begin).await;
+        request(&sim, "target", "eu-local").await;
+        sim.advance(Duration::from_secs(20)).await;
+        let store = sim.store("shop").await.unwrap().spec;
+        assert_eq!((store.group_id(), store.migration), (EU, None), "{name}");
+
+        let complete = |repaired: &mut Value| repaired["status"]["repair"]["phase"] = "Completed".into();
+        sim.edit(group(name), complete).await;
+        sim.advance(Duration::from_secs(20)).await;
+        assert_stored(&sim, "shop", LOCAL, "eu-local").await;
+    }
+}
+
+#[tokio::test]
 async fn sealed_copy_is_kept_during_a_restore_in_the_new_group() {
     let sim = upgraded().await;
     let tenant = lose_source_after_the_activation(&sim).await;

@@ -8,6 +8,7 @@ use hanse_api::Timestamp;
 use hanse_api::fleet::repair_choice::{MAX_OFFERED_BACKUPS, OfferedBackup};
 use hanse_api::fleet::storage::BUILT_IN;
 use hanse_api::fleet::{StoreGroup, TenantStore};
+use hanse_api::services::restore::{RestorePhase, RestoreStatus};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_base::BoxError;
 use hanse_consensus::{GroupId, Node};
@@ -71,6 +72,14 @@ impl GroupBackups {
             names.insert(tenant.metadata.uid.clone(), closed::full_name(&tenant));
         }
         Ok(names)
+    }
+
+    /// Returns the IDs of the key spaces whose migration has begun. A move that is only requested waits for the repair.
+    async fn migrating(&self) -> Result<BTreeSet<String>, ObjectError> {
+        let objects = &self.importer.objects;
+        let is_migrating = |store: &TenantStore| store.spec.migration.is_some();
+        let stores = objects.api::<TenantStore>().local().select(is_migrating).await?;
+        Ok(stores.into_iter().map(|store| store.object.spec.tenant).collect())
     }
 
     /// Reads the `backup` of `group` to its end. Returns its problem, if it has one.
@@ -222,11 +231,15 @@ impl Refill {
             self.generation = group.status.generation;
         }
 
+        let migrating = Box::pin(backups.migrating()).await?;
         let mut remaining = Remaining::default();
         let mut batch = Vec::new();
         for tenant in &waiting {
+            // A migration either finds the data in its target, or is aborted.
+            let is_migrating = migrating.contains(&tenant.metadata.uid);
+            let is_busy = is_migrating || tenant.status.restore.as_deref().is_some_and(brings_data);
             match self.sources.get(&tenant.metadata.uid) {
-                Some(_) if is_busy(tenant) => remaining.pending += 1,
+                Some(_) if is_busy => remaining.pending += 1,
                 Some(source) if source.attempts < MAX_ATTEMPTS => {
                     remaining.pending += 1;
                     batch.push((tenant, source.backup.clone()));
@@ -255,15 +268,33 @@ impl Refill {
     }
 }
 
-/// Returns true while a restore or a migration is running, either of which may bring the data.
-fn is_busy(tenant: &VirtualClusterInstance) -> bool {
-    let status = &tenant.status;
-    status.store.migration.is_some() || status.restore.as_ref().is_some_and(|restore| restore.is_active())
+/// Returns true if `restore` is running, and needs neither a host nor a snapshot, which may be lost with the region.
+fn brings_data(restore: &RestoreStatus) -> bool {
+    restore.is_active() && (restore.from_backup || restore.phase == RestorePhase::Replacing)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn uncommitted_restore_of_a_snapshot_is_not_waited_for() {
+        for (phase, from_backup, expected) in [
+            (RestorePhase::Verifying, false, false),
+            (RestorePhase::Stopping, false, false),
+            (RestorePhase::Saving, false, false),
+            (RestorePhase::Replacing, false, true),
+            (RestorePhase::Verifying, true, true),
+            (RestorePhase::Failed, true, false),
+        ] {
+            let restore = RestoreStatus {
+                from_backup,
+                phase,
+                ..RestoreStatus::default()
+            };
+            assert_eq!(brings_data(&restore), expected, "{restore:?}");
+        }
+    }
 
     #[test]
     fn each_tenant_comes_from_the_newest_backup_that_has_it() {
