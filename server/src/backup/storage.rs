@@ -2,12 +2,15 @@
 //!
 //! - `settings` reads and follows the replicated settings, and `admin` probes and commits their changes.
 //! - `peers` connects the built-in storage to the other servers, and `rules` tells it which copies each file needs.
-//! - `upkeep` runs its repairs, and exports its metrics.
+//! - `upkeep` runs its repairs, and exports its metrics. `deletion` deletes a backup for an administrator.
 
 mod admin;
+mod deletion;
 mod peers;
 mod rules;
 mod settings;
+#[cfg(test)]
+pub(super) mod testing;
 mod upkeep;
 
 pub(crate) use admin::{StorageAdmin, replace_settings};

@@ -103,15 +103,15 @@ impl Entry {
     }
 }
 
-/// The outcome of [`Catalog::delete`].
+/// The outcome of [`Catalog::check_deletion`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Deletion {
-    /// The backup is gone.
-    Deleted,
+    /// The backup may be deleted.
+    Allowed,
     /// The catalog has no backup with that name.
     NotFound,
-    /// The backup remains, because no other one is complete and readable.
+    /// The backup must remain, because no other one is complete and readable.
     Irreplaceable,
 }
 
@@ -300,26 +300,27 @@ impl Catalog {
         delete_leftovers(&self.storage, now).await
     }
 
-    /// Deletes the backup `name`. If it is the newest complete one, the one that takes its place is first read to its
-    /// end.
+    /// Decides whether the backup `name` may be deleted. Unless it is known to be unreadable, another complete one must
+    /// be among the `remaining` ones, and is read to its end.
     ///
     /// # Errors
     ///
     /// Returns an error if the storage fails.
-    pub async fn delete(mut self, name: &str) -> Result<Deletion, StorageError> {
-        if !self.entries.iter().any(|entry| entry.backup.name == name) {
+    pub async fn check_deletion(mut self, name: &str, remaining: &[Backup]) -> Result<Deletion, StorageError> {
+        let Some(target) = self.entries.iter().find(|entry| entry.backup.name == name) else {
             return Ok(Deletion::NotFound);
+        };
+        if !target.is_readable() {
+            return Ok(Deletion::Allowed);
         }
 
-        if self.latest().is_some_and(|entry| entry.backup.name == name) {
-            self.entries.retain(|entry| entry.backup.name != name);
-            if self.verify_latest().await?.is_none() {
-                return Ok(Deletion::Irreplaceable);
-            }
-        }
-
-        delete(&self.storage, name).await?;
-        Ok(Deletion::Deleted)
+        self.entries.retain(|entry| {
+            entry.backup.name != name && remaining.iter().any(|backup| backup.name == entry.backup.name)
+        });
+        Ok(match self.verify_latest().await? {
+            Some(_) => Deletion::Allowed,
+            None => Deletion::Irreplaceable,
+        })
     }
 
     /// Reads those of the `earlier` backups again that had a problem, if their manifests and sizes show none.
@@ -441,7 +442,12 @@ async fn manifest(storage: &Storage, name: &str) -> Result<(StoredFile, Descript
     Ok((file, description))
 }
 
-async fn delete(storage: &Storage, name: &str) -> Result<(), StorageError> {
+/// Deletes the backup `name`, even if it is the last one. See [`Catalog::check_deletion`].
+///
+/// # Errors
+///
+/// Returns an error if the storage fails.
+pub async fn delete(storage: &Storage, name: &str) -> Result<(), StorageError> {
     storage.delete_path(&manifest_path(storage, name)).await?;
     storage.delete_path(&data_path(storage, name)).await
 }

@@ -92,7 +92,7 @@ fn wrong_credentials_are_refused_and_a_lost_installation_is_restored_from_s3() -
     };
     machines.fails(&delete(&built_in), "--yes")?;
     machines.run(&format!("{} --yes", delete(&built_in)))?;
-    machines.fails(&format!("{} --yes", delete(&status)), "the only complete")?;
+    machines.fails(&format!("{} --yes", delete(&status)), "would remain")?;
     let remaining = wait_for(&machines, "Completed", None)?;
     assert_eq!(remaining["backups"], json!([status["latest"]]));
 

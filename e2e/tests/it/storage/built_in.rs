@@ -271,13 +271,17 @@ async fn any_backup_can_be_deleted_except_the_only_readable_one() -> Result<()> 
     }
 
     for (index, expected) in [
-        (2, Deletion::Deleted),
+        (2, Deletion::Allowed),
         (2, Deletion::NotFound),
         (1, Deletion::Irreplaceable),
-        (0, Deletion::Deleted),
+        (0, Deletion::Allowed),
     ] {
         let catalog = Catalog::read(&storage).await?;
-        assert_eq!(catalog.delete(&names[index]).await?, expected, "{index}");
+        let all = catalog.backups();
+        assert_eq!(catalog.check_deletion(&names[index], &all).await?, expected, "{index}");
+        if expected == Deletion::Allowed {
+            backups::delete(&storage, &names[index]).await?;
+        }
     }
     ensure!(network.holders(&oldest).is_empty());
     assert_eq!(Catalog::read(&storage).await?.backups().len(), 1);

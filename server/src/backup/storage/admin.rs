@@ -1,24 +1,23 @@
 //! Serves `/storage`: reports the storages, and tests a new one from the servers before it commits the change.
 //! It also deletes single backups.
 
+use super::deletion::{self, unavailable};
 use super::peers::{self, Members};
 use super::settings::read_settings;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use hanse_api::fleet::backup_status::BackupState;
 use hanse_api::fleet::storage::{
     BUILT_IN, ExternalStorage, STORAGE_SETTINGS_NAME, StorageChange, StorageSettings, StorageSettingsObject,
     StorageStatus,
 };
 use hanse_api::fleet::store_group::StoreGroup;
-use hanse_api::kinds::{BACKUP_STATES, STORAGE_SETTINGS};
+use hanse_api::kinds::STORAGE_SETTINGS;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_base::clock::timeout;
 use hanse_gateway::StorageService;
 use hanse_state::objects::{ObjectError, Objects, Op, retry_on_conflict};
-use hanse_storage::backups::{Catalog, Deletion};
 use hanse_storage::built_in::BuiltIn;
 use hanse_storage::{Chunks, FileSizes, Peer, Storage, StorageDeps, StorageError, Storages};
 use serde::{Deserialize, Serialize};
@@ -267,32 +266,7 @@ impl StorageAdmin {
 
     async fn delete_backup(&self, objects: &Objects, store_group: Option<&str>, name: &str) -> ApiResult<()> {
         let storage = self.storage_of(objects, store_group).await?;
-        let catalog = Catalog::read(&storage).await.map_err(unavailable)?;
-        match catalog.delete(name).await.map_err(unavailable)? {
-            Deletion::Deleted => {}
-            Deletion::NotFound => {
-                let message = format!("there is no backup {name}; see `hanse backup list`, and check --store-group");
-                return Err(Box::new(Status::new(Reason::NotFound, message)));
-            }
-            Deletion::Irreplaceable => {
-                return Err(rejection(format!(
-                    "{name} is the only complete and readable backup; wait for the next one (see `hanse backup list`)"
-                )));
-            }
-        }
-        tracing::info!(name, "deleted a backup for an administrator");
-
-        // Without a schedule, no leader would update the status, which decides whether a retired key is still needed.
-        let states = objects.api_of::<BackupState>(&BACKUP_STATES);
-        let lists_it = |state: &BackupState| state.status.backups.iter().any(|backup| backup.name == name);
-        let forget = |state: &mut BackupState| -> Result<(), ObjectError> {
-            state.status.forget(name);
-            Ok(())
-        };
-        for state in states.select(lists_it).await? {
-            states.update_with(&state.key.name, &forget).await?;
-        }
-        Ok(())
+        Box::pin(deletion::delete(objects, &storage, name)).await
     }
 }
 
@@ -389,10 +363,6 @@ fn shared_id(region: &str, outcomes: BTreeMap<String, Outcome>) -> Outcome {
 
 fn rejection(message: String) -> Box<Status> {
     Box::new(Status::new(Reason::BadRequest, message))
-}
-
-fn unavailable(error: StorageError) -> Box<Status> {
-    Box::new(Status::new(Reason::ServiceUnavailable, error.to_string()))
 }
 
 /// Returns the error for a message between servers. The decoder's own could quote credentials.
