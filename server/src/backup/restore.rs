@@ -7,12 +7,14 @@
 //! Without the marker, no data is ever deleted. The storages are only read.
 //!
 //! - `source` finds the backup. `identity` chooses the name, the ID and the key of the server.
-//! - `built_in` brings back the files of the built-in storage.
+//! - `built_in` brings back the files of the built-in storage, and `copies` chooses an intact copy of each.
 
 mod built_in;
+mod copies;
 mod identity;
 mod source;
 
+pub use copies::GroupBackups;
 pub use identity::Identity;
 pub use source::{ScheduledBackup, Sources};
 
@@ -286,8 +288,8 @@ pub struct RegionalGroup {
     pub region: String,
     /// URL of the external storage of that region, if it has one.
     pub storage: Option<String>,
-    /// Time of its newest backup among the files of the built-in storage that this server gets.
-    pub newest_backup: Option<Timestamp>,
+    /// Its backups among the files of the built-in storage that this server gets.
+    pub backups: GroupBackups,
 }
 
 /// The store of a backup, which has not been changed yet. It must be dropped before its [`Workspace`].
@@ -332,7 +334,8 @@ impl LoadedBackup {
     ) -> Result<RestorePlan, BoxError> {
         let former = FormerServers::read(objects, kit).await?;
         let identity = former.successor(&kit.config.name, &kit.config.region, &kit.key_sha256()?, region);
-        let (import, excluded_regions) = Import::plan(objects, sources.built_in_files().await?, region, now).await?;
+        let files = sources.built_in_files().await?;
+        let (import, excluded_regions) = Box::pin(Import::plan(objects, files, region, now)).await?;
 
         let time = Timestamp::from_millis(self.restored.summary.header.taken_at_millis);
         let settings = newer_settings(objects, time, &kit.storage, kit.time).await?;
@@ -345,7 +348,7 @@ impl LoadedBackup {
                 name: group.name().to_owned(),
                 region: group.spec.region.clone(),
                 storage: storage.map(|storage| storage.url.clone()),
-                newest_backup: import.newest_backup_of(group.name()),
+                backups: import.backups_of(group.name()),
             });
         }
 

@@ -385,6 +385,15 @@ pub async fn get(storage: &Storage, name: &str) -> Result<ByteStream, StorageErr
     storage.get(&file).await
 }
 
+/// Returns the file that the manifest at `path` refers to. That file need not be in the same `storage`.
+///
+/// # Errors
+///
+/// Returns an error if the manifest is inaccessible or damaged, or if it needs another key.
+pub async fn file_of_manifest(storage: &Storage, path: &str) -> Result<StoredFile, StorageError> {
+    Ok(read_manifest(storage, path).await?.0)
+}
+
 /// Returns where a backup is kept now. A server counts if it responds, and has both the file and its manifest.
 ///
 /// # Errors
@@ -435,8 +444,12 @@ async fn delete_leftovers(storage: &Storage, now: Timestamp) -> Result<(), Stora
 }
 
 async fn manifest(storage: &Storage, name: &str) -> Result<(StoredFile, Description), StorageError> {
-    let (file, description) = storage.get_manifest(&manifest_path(storage, name)).await?;
-    if file.path != data_path(storage, name) {
+    read_manifest(storage, &manifest_path(storage, name)).await
+}
+
+async fn read_manifest(storage: &Storage, path: &str) -> Result<(StoredFile, Description), StorageError> {
+    let (file, description) = storage.get_manifest(path).await?;
+    if path.strip_suffix(".json").map(|stem| format!("{stem}.age")).as_ref() != Some(&file.path) {
         return Err(StorageError::Damaged("its manifest belongs to another file".into()));
     }
     Ok((file, description))

@@ -2,66 +2,76 @@
 //!
 //! That server then passes them on to those that join, as after the loss of any other copy.
 
-use crate::backup::storage::{BUILT_IN_DIR, read_rules};
+use super::copies::{Copies, GroupBackups};
+use crate::backup::storage::{BUILT_IN_DIR, directory, read_rules};
 use crate::error::ServerError;
 use crate::files::file_error;
 use hanse_api::Timestamp;
+use hanse_api::services::Snapshot;
 use hanse_os::fs::sync_parent_dir;
 use hanse_state::objects::{ObjectError, Objects};
 use hanse_storage::built_in::Rule;
-use hanse_storage::paths::Subject;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-/// The location of each file on this machine, by its path within the storage.
-pub(super) type Locations = BTreeMap<String, PathBuf>;
-
 /// The files that the restored server gets.
-#[derive(Debug, Default)]
-pub(super) struct Import(Locations);
+#[derive(Debug)]
+pub(super) struct Import {
+    /// The location of each file on this machine, by its path within the storage.
+    locations: BTreeMap<String, PathBuf>,
+    /// By the name of the store group.
+    groups: BTreeMap<String, GroupBackups>,
+}
 
 impl Import {
     /// Selects the files that the restored `objects` need, and that a server in `region` may have. Also returns the
     /// regions to which the others are bound.
     pub(super) async fn plan(
         objects: &Objects,
-        found: Locations,
+        mut found: Copies,
         region: &str,
         now: Timestamp,
     ) -> Result<(Self, BTreeSet<String>), ObjectError> {
-        let paths = Vec::from_iter(found.keys().cloned());
+        let paths = found.paths();
         let rules = read_rules(objects, &paths, now).await?;
 
-        let mut import = Self::default();
         let mut excluded = BTreeSet::new();
-        for ((path, location), rule) in found.into_iter().zip(rules) {
-            let Rule::Keep(placement) = rule else { continue };
+        for (path, rule) in paths.iter().zip(rules) {
+            let Rule::Keep(placement) = rule else {
+                found.remove(path);
+                continue;
+            };
             if let Some(bound) = placement.region.filter(|bound| bound != region) {
+                found.remove(path);
                 excluded.insert(bound);
-            } else {
-                import.0.insert(path, location);
             }
         }
-        Ok((import, excluded))
+
+        for snapshot in objects.api::<Snapshot>().local().select(|_| true).await? {
+            if let Some(file) = &snapshot.object.status.file {
+                found.check_snapshot(file).await;
+            }
+        }
+
+        let groups = found.check_backups().await;
+        let locations = found.into_best();
+        Ok((Self { locations, groups }, excluded))
     }
 
-    /// Returns the time of the newest backup of the store group `name`.
-    pub(super) fn newest_backup_of(&self, name: &str) -> Option<Timestamp> {
-        let times = self.0.keys().filter_map(|path| match Subject::of(path)? {
-            Subject::GroupBackup { group, time, .. } if group == name => Some(time),
-            _ => None,
-        });
-        times.max()
+    /// Returns what the store group `name` can be restored from.
+    pub(super) fn backups_of(&self, name: &str) -> GroupBackups {
+        self.groups.get(name).cloned().unwrap_or_default()
     }
 
-    /// Copies the files that the built-in storage in `data_dir` lacks.
+    /// Copies the files that the built-in storage in `data_dir` lacks, or of which it has a worse copy.
     pub(super) fn copy_into(&self, data_dir: &Path) -> Result<(), ServerError> {
-        for (path, location) in &self.0 {
-            let target = data_dir.join(BUILT_IN_DIR).join(path);
-            if target.exists() {
+        let own = directory(&data_dir.join(BUILT_IN_DIR))?;
+        for (path, location) in &self.locations {
+            let target = Path::new(&own.url).join(path);
+            if target == *location {
                 continue;
             }
 

@@ -1,6 +1,6 @@
 //! Finds the scheduled backup from which an installation is restored.
 
-use super::built_in::Locations;
+use super::copies::Copies;
 use crate::backup::storage::{BUILT_IN_DIR, directory, offline_deps};
 use crate::error::ServerError;
 use crate::kit::Kit;
@@ -110,18 +110,9 @@ impl Sources {
         })
     }
 
-    /// Returns the files in the directories of the lost servers. Of several copies, it is the largest, because another
-    /// one may have been cut short.
-    pub(super) async fn built_in_files(&self) -> Result<Locations, StorageError> {
-        let mut copies = Vec::new();
-        for storage in &self.built_in {
-            for (path, size) in storage.files().await? {
-                copies.push((size, Path::new(storage.url()).join(&path), path));
-            }
-        }
-
-        copies.sort();
-        Ok(copies.into_iter().map(|(_, location, path)| (path, location)).collect())
+    /// Returns the files in the directories of the lost servers.
+    pub(super) async fn built_in_files(&self) -> Result<Copies, StorageError> {
+        Copies::list(&self.built_in).await
     }
 }
 

@@ -62,15 +62,20 @@ pub(super) fn describe(plan: &RestorePlan, lost: &ServerConfig, machine: &Machin
 
 fn group_loss(group: &RegionalGroup) -> String {
     let RegionalGroup { name, region, .. } = group;
-    let backup = match (&group.storage, group.newest_backup) {
-        (Some(url), _) => format!("its newest readable backup in {url}"),
-        (None, Some(time)) => format!("its newest readable backup, of {time} at best"),
-        (None, None) => {
-            return format!(
-                "all data of store group {name}, until a server of region {region} has one of its backups in its \
-                 data/storage"
-            );
-        }
+    let since = |backup: String| {
+        format!("the writes to store group {name} since {backup}; it is restored once region {region} has a server")
     };
-    format!("the writes to store group {name} since {backup}; it is restored once region {region} has a server")
+    let loss = match (&group.storage, group.backups.newest_intact) {
+        (Some(url), _) => return since(format!("its newest readable backup in {url}")),
+        (None, Some(time)) => since(format!("its backup of {time}")),
+        (None, None) => format!(
+            "all data of store group {name}, until a server of region {region} has one of its backups in its \
+             data/storage"
+        ),
+    };
+
+    match &group.backups.problem {
+        Some(problem) => format!("{loss}. Note that {problem}. If another server has a copy, add its --storage"),
+        None => loss,
+    }
 }
