@@ -103,7 +103,7 @@ fn store_error(error: &StoreError) -> Status {
         // The request was never proposed, so a retry is safe for every verb.
         StoreError::NoLeader => Status::new(
             Reason::ServiceUnavailable,
-            "the control plane has no leader now (no quorum); try again",
+            "a store group that this request needs has no leader now (no quorum); try again",
         )
         .retry_after(1),
         StoreError::Restoring(_) | StoreError::LevelTooLow { .. } => {
@@ -119,5 +119,16 @@ fn store_error(error: &StoreError) -> Status {
             tracing::error!(error = %other, "store request failed");
             Status::new(Reason::InternalError, format!("the store failed: {other}"))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn group_without_a_leader_is_not_reported_as_the_whole_control_plane() {
+        let status = store_error(&StoreError::NoLeader);
+        assert!(status.message.starts_with("a store group"), "{status:?}");
     }
 }
