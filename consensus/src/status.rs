@@ -137,7 +137,10 @@ impl LocalStatus {
                 group: status.group,
                 role: status.role,
                 term: status.term,
+                leader: status.leader,
+                has_leader: status.has_leader,
                 membership: status.membership,
+                membership_committed_at: status.membership_committed_at,
                 ..pb::GroupStatus::default()
             }
         };

@@ -1,13 +1,15 @@
 //! Stops a server that has been removed from the cluster.
 
+use crate::codec::pb;
 use crate::error::ConsensusError;
-use crate::group::Group;
+use crate::group::{Group, role_name};
 use crate::recovery::startup_check::is_fully_removed;
 use crate::status::LocalStatus;
 use crate::transport::status::{fetch_statuses, ping_all};
 use crate::types::{Member, NodeId};
 use hanse_base::BoxError;
 use hanse_base::clock::timeout;
+use hanse_state::Role;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +57,71 @@ async fn has_left(local_status: &LocalStatus, group: &Group, members: &BTreeMap<
 
     // Only the full status has the memberships.
     let mut replies = fetch_statuses(&group.peers, members).await;
+    stand_in_for_unknown_leaders(&mut replies, members);
+
     let groups = local_status.mirrored_groups(&replies);
     replies.push(local_status.reply_without_extra());
     is_fully_removed(group.me, groups, &replies)
+}
+
+/// Lets followers count as their leader if that is not among the known `members`, so that this server cannot ask it.
+///
+/// Such a leader joined after this server. A committed membership that lists it is thus not from before this server's
+/// time, as that of a lagging follower could otherwise be.
+fn stand_in_for_unknown_leaders(replies: &mut [pb::StatusReply], members: &BTreeMap<NodeId, Member>) {
+    for status in replies.iter_mut().flat_map(|reply| &mut reply.groups) {
+        let leader = status.leader;
+        let is_unknown = status.has_leader && !members.contains_key(&leader);
+        let is_listed = status.membership.iter().any(|all| all.members.contains_key(&leader));
+        if is_unknown && is_listed && status.membership_committed_at.is_some() {
+            role_name(Role::Leader).clone_into(&mut status.role);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::GroupId;
+
+    #[test]
+    fn follower_confirms_the_removal_for_a_leader_that_joined_later() {
+        const ME: NodeId = 1;
+        let member = |id: NodeId| Member {
+            name: format!("s{id}"),
+            address: String::new(),
+        };
+        let known = BTreeMap::from([ME, 2, 3].map(|id| (id, member(id))));
+
+        let cases: [(&str, NodeId, &[NodeId], bool, bool); 5] = [
+            ("an unknown leader", 4, &[2, 3, 4], true, true),
+            ("a leader that can be asked", 3, &[2, 3, 4], true, false),
+            ("still a member", 4, &[ME, 2, 3, 4], true, false),
+            ("a lagging follower", 4, &[2, 3], true, false),
+            ("an uncommitted removal", 4, &[2, 3, 4], false, false),
+        ];
+        for (case, leader, listed, is_committed, expected) in cases {
+            let membership = pb::Membership {
+                members: listed.iter().map(|id| (*id, pb::Member::default())).collect(),
+                ..pb::Membership::default()
+            };
+            let status = pb::GroupStatus {
+                group: GroupId::TENANTS.0,
+                role: role_name(Role::Follower).to_owned(),
+                leader,
+                has_leader: true,
+                membership: Some(membership),
+                membership_committed_at: is_committed.then(Default::default),
+                ..pb::GroupStatus::default()
+            };
+            let mut replies = [pb::StatusReply {
+                groups: vec![status],
+                removed: vec![ME],
+                ..pb::StatusReply::default()
+            }];
+
+            stand_in_for_unknown_leaders(&mut replies, &known);
+            assert_eq!(is_fully_removed(ME, [GroupId::TENANTS], &replies), expected, "{case}");
+        }
+    }
 }
