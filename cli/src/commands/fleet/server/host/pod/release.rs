@@ -83,36 +83,36 @@ impl Release {
             return Ok(Setup::Join);
         }
 
+        // The first pod of a release has run before. The values do not show that, because `init` is passed only once.
+        if index == 0 && namespace == NamespaceState::Installed {
+            let message = format!(
+                "the volume of {name} is empty, but the ConfigMap {INSTALLATION} records an installation; refusing to \
+                 create a second one"
+            );
+            let hint = format!(
+                "restore the volume, or run `hanse server remove {name}` and {}. Delete the ConfigMap only if that \
+                 installation is gone for good",
+                self.join_hint(index)
+            );
+            return Err(Error::new(ErrorClass::Conflict, message).with_hint(hint));
+        }
+
         let is_first = index == 0 && (self.init || self.region == self.initial_region);
         if !is_first {
             let message = format!("{name} has no data and no join token, and is not to create the installation");
             return Err(Error::usage(message).with_hint(self.join_hint(index)));
         }
 
-        match namespace {
-            NamespaceState::Initial => Ok(Setup::Init),
-            NamespaceState::Other if self.init => Ok(Setup::Init),
-            NamespaceState::Installed => {
-                let message = format!(
-                    "the volume of {name} is empty, but the ConfigMap {INSTALLATION} records an installation; refusing \
-                     to create a second one"
-                );
-                let hint = format!(
-                    "restore the volume, or run `hanse server remove {name}` and {}. Delete the ConfigMap only if that \
-                     installation is gone for good",
-                    self.join_hint(index)
-                );
-                Err(Error::new(ErrorClass::Conflict, message).with_hint(hint))
-            }
-            NamespaceState::Other => {
-                let message = format!("{name} has no data, and initialNamespaceUID is not the UID of its namespace");
-                let hint = format!(
-                    "to join, {}. Only if no region has an installation, set that value to the namespace's UID",
-                    self.join_hint(index)
-                );
-                Err(Error::usage(message).with_hint(hint))
-            }
+        if self.init || namespace == NamespaceState::Initial {
+            return Ok(Setup::Init);
         }
+
+        let message = format!("{name} has no data, and initialNamespaceUID is not the UID of its namespace");
+        let hint = format!(
+            "to join, {}. Only if no region has an installation, set that value to the namespace's UID",
+            self.join_hint(index)
+        );
+        Err(Error::usage(message).with_hint(hint))
     }
 
     fn join_hint(&self, index: usize) -> String {
@@ -241,6 +241,15 @@ mod tests {
         assert_eq!(release.setup(0, false, NamespaceState::Other).ok(), Some(Setup::Init));
         assert!(release.setup(0, false, NamespaceState::Installed).is_err());
         assert!(release.setup(1, false, NamespaceState::Other).is_err());
+    }
+
+    #[test]
+    fn lost_volume_is_named_in_every_region() {
+        for region in ["eu", "us"] {
+            let setup = release(region, &json!({})).setup(0, false, NamespaceState::Installed);
+            let error = setup.unwrap_err().to_string();
+            assert!(error.contains("is empty"), "{error}");
+        }
     }
 
     #[test]
