@@ -143,7 +143,7 @@ async fn take_steps(
             return Ok(plan);
         }
 
-        // A machine that is joining or restarting looks lost, and whoever passed `--yes` did not mean that one.
+        // A machine that is joining or restarting looks lost, and a user who passed `--yes` did not mean that one.
         let is_new_loss = |step: &&ReplacementStep| !confirmed.covers(step) && !step.only_restores();
         if args.confirm.yes
             && let Some(step) = plan.steps.iter().find(is_new_loss)

@@ -140,11 +140,11 @@ impl<'a> Space<'a> {
     ///
     /// The free space of the disk does not count, so that a disk that something else fills deletes no backup.
     pub(super) fn share(&self) -> u64 {
-        let mut room = self.limit.saturating_sub(self.used.total());
+        let mut left = self.limit.saturating_sub(self.used.total());
         if self.owner != Owner::Installation {
-            room = room.min(unreserved(self.limit).saturating_sub(self.used.outside_installation()));
+            left = left.min(unreserved(self.limit).saturating_sub(self.used.outside_installation()));
         }
-        room / 2
+        left / 2
     }
 }
 
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn share_is_half_of_the_room_under_the_limit_however_full_the_disk_is() {
+    fn share_is_half_of_the_space_under_the_limit_however_full_the_disk_is() {
         for (case, free, limit, owner, share) in [
             ("installation", 300, None, Owner::Installation, 35),
             ("full disk", 0, None, Owner::Installation, 35),
