@@ -407,16 +407,20 @@ fn pending_move_waits_until_a_repair_has_restored_the_data() -> Result<()> {
     let server = back_up_bank_on_one_server(&site)?;
     wait_for_autonomy(&site)?;
 
-    // The lost group cannot hand bank back, so the move does not begin.
-    drop(server);
+    // Only a running group accepts the request. The move usually has not begun when the server stops, because the
+    // region must first hand bank back. One that has begun is aborted, and must not lose the data either.
     step(&site, "move bank --store-group us --no-wait --yes")?;
-    let store = site.json("get bank")?["status"]["store"].take();
-    ensure!(store["migration"]["phase"] == "Pending", "{store}");
+    drop(server);
+    wait_for_group(&site, "no contact", |status| status["cutOffSince"].is_string())?;
+
+    let phase = site.json("get bank")?["status"]["store"]["migration"]["phase"].take();
+    println!("the move is {phase}");
 
     repair(&site, "eu-local", "the backup")?;
-    eventually("the move", || {
+    eventually("the end of the move", || {
         let store = site.json("get bank")?["status"]["store"].take();
-        ensure!(store["group"] == "us" && store["migration"].is_null(), "{store}");
+        ensure!(store["migration"].is_null(), "{store}");
+        ensure!(store["group"] == "us" || phase != "Pending", "{store}");
         Ok(())
     })?;
     wait_for_restored_data(&site, BANK)?;
