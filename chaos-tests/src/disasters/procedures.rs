@@ -223,7 +223,15 @@ impl<'a> Rehearsal<'a> {
         self.join_new_servers()?;
         self.site.readmit_agent(region)?;
         self.site.wait_for_agents()?;
-        self.wait_for_plan(region, "quorum", "from the backup")?;
+
+        // Under its old name, the voter runs again and only lacks the data, so doctor names the repair alone.
+        let remedy = if self.reuses_names {
+            format!("store-group repair {GROUP}")
+        } else {
+            format!("region replace {region}")
+        };
+        self.site.wait_for_remedy("", "quorum", &remedy)?;
+        self.wait_for_step(region, "from the backup")?;
         self.replace_region(region)?;
 
         self.name_members()?;
@@ -271,7 +279,12 @@ impl<'a> Rehearsal<'a> {
     fn wait_for_plan(&self, region: &str, check: &str, step: &str) -> Result<()> {
         let line = format!("region replace {region}");
         self.site.wait_for_remedy("", check, &line)?;
+        self.wait_for_step(region, step)
+    }
 
+    /// Waits until the plan for the replacement of `region` has `step`.
+    fn wait_for_step(&self, region: &str, step: &str) -> Result<()> {
+        let line = format!("region replace {region}");
         self.site.wait(&format!("a plan with {step:?}"), || {
             let plan = self.site.installation.hanse(&format!("{line} --dry-run"))?;
             ensure!(plan.contains(step), "{plan}");
