@@ -64,7 +64,7 @@ pub struct Options {
     #[arg(long, default_value = "3s", value_parser = parse_duration)]
     start_time: Duration,
     /// Seconds for which idle servers are measured: this long for the whole fleet, and a tenth after each step. The
-    /// default includes one resync of the controllers
+    /// hourly resync of each tenant cluster needs 4320 to be included
     #[arg(long, default_value = "300")]
     idle_seconds: NonZeroU64,
     #[command(flatten)]

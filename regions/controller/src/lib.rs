@@ -46,6 +46,7 @@ pub use kind_cache::{CachedObject, Index, KindCache};
 pub use manager::{Controllers, Manager, Regional, Tenure};
 pub use object_ref::ObjectRef;
 pub use reconciler::{
-    COMMIT_TIMEOUT, Commit, Fence, Plan, PlannedStep, Reconciler, StepCtx, StepOutcome, key_of, update_or_remove,
+    COMMIT_TIMEOUT, Commit, Fence, Plan, PlannedStep, Reconciler, StepCtx, StepOutcome, TENANT_RESYNC_INTERVAL, key_of,
+    update_or_remove,
 };
 pub use scope::Scope;

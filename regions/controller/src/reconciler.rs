@@ -30,6 +30,9 @@ use crate::scope::Scope;
 
 /// Timeout for one commit.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Resync interval of the controllers that have a key for each tenant cluster, most of which sleep. Such a controller
+/// must not rely on the resync: it selects a key for every change that its plan reads, and requeues it for deadlines.
+pub const TENANT_RESYNC_INTERVAL: Duration = Duration::from_secs(3600);
 /// Number of independent commits of one step that are in flight at a time.
 const CONCURRENT_COMMITS: usize = 8;
 

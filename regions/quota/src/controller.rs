@@ -25,7 +25,7 @@ use hanse_api::tenants::VirtualClusterInstance;
 use hanse_base::clock::{Clock, timeout};
 use hanse_controller::{
     Cache, Delta, Handlers, KindCache, Manager, NoCache, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError,
-    StepOutcome,
+    StepOutcome, TENANT_RESYNC_INTERVAL,
 };
 use hanse_ledger::allowances::{AllowanceCache, registry_of};
 use hanse_ledger::{GuardSweep, Table};
@@ -286,6 +286,7 @@ impl Reconciler for QuotaController {
     type Step = CountStep;
 
     const NAME: &'static str = "quota";
+    const RESYNC_INTERVAL: Duration = TENANT_RESYNC_INTERVAL;
     /// Nearly all steps only wait for their turn.
     const CONCURRENCY: usize = 1 << 16;
 

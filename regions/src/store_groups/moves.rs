@@ -19,7 +19,9 @@ use hanse_api::fleet::{MigrationPhase, MigrationStatus, StoreClass, StoreGroup, 
 use hanse_api::name::project_namespace;
 use hanse_api::tenants::{Phase, VirtualClusterInstance};
 use hanse_controller::reconciler::key_of;
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_controller::{
+    CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, TENANT_RESYNC_INTERVAL,
+};
 use hanse_state::objects::Op;
 use parking_lot::Mutex;
 
@@ -60,6 +62,7 @@ impl Reconciler for StoreMoves {
     type Step = Step;
 
     const NAME: &'static str = "store_moves";
+    const RESYNC_INTERVAL: Duration = TENANT_RESYNC_INTERVAL;
     // Each plan counts the migrations that the previous ones have begun.
     const CONCURRENCY: usize = 1;
 

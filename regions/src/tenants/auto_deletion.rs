@@ -10,6 +10,7 @@
 //! **Caveats.** Activity that is not recorded yet does not count.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::event::Notice;
@@ -20,7 +21,7 @@ use hanse_api::tenants::deletion::auto::{self, Stage};
 use hanse_api::tenants::loss::{Loss, Operation, WORK_IN_PROGRESS};
 use hanse_api::tenants::sleep::last_activity;
 use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
+use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, TENANT_RESYNC_INTERVAL};
 use hanse_nodes::Inspector;
 use hanse_telemetry::metrics::IntCounter;
 
@@ -80,11 +81,17 @@ impl Reconciler for AutoDeletion {
     type Step = Step;
 
     const NAME: &'static str = "auto_deletion";
+    const RESYNC_INTERVAL: Duration = TENANT_RESYNC_INTERVAL;
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
         match change {
             Change::Tenant(key) | Change::Store(key, _) if self.is_relevant(cache, key) => vec![key.clone()],
-            // The resync finds the tenant clusters of a host that has moved to this scope.
+            // The cluster may have entered this scope.
+            Change::Cluster(name) => {
+                let hosted = cache.hosted_by(name).map(|(key, _)| key);
+                hosted.filter(|key| self.is_relevant(cache, key)).cloned().collect()
+            }
+            Change::Region(_) => self.keys(cache),
             _ => Vec::new(),
         }
     }
@@ -228,4 +235,54 @@ fn mark_for_deletion(tenant: &mut VirtualClusterInstance, now: Timestamp) {
         meta.finalizers.push(FINALIZER_TENANT.to_owned());
     }
     tenant.status.deletion.automatic = true;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Fixture, objects, tenant_ref, vci};
+    use hanse_api::tenants::deleted::ANNOTATION_DELETE_AFTER;
+    use hanse_base::clock::SystemClock;
+    use hanse_state::LocalKeySpaces;
+    use hanse_telemetry::metrics::counter;
+
+    fn auto_deletion(region: &str) -> AutoDeletion {
+        let objects = objects();
+        AutoDeletion {
+            scope: Scope::Region(region.to_owned()),
+            server: format!("{region}-1"),
+            inspector: Inspector {
+                tenants: LocalKeySpaces::shared(objects.store().clone()),
+                objects,
+                clusters: None,
+                clock: SystemClock::shared(),
+            },
+            deletions: counter("deletions_total", "Deletions."),
+        }
+    }
+
+    #[tokio::test]
+    async fn tenant_is_planned_when_its_host_enters_the_scope() {
+        let mut limited = vci("limited");
+        let annotations = &mut limited.metadata.annotations;
+        annotations.insert(ANNOTATION_DELETE_AFTER.into(), "172800".into());
+
+        let mut fixture = Fixture::new();
+        fixture.tenant(&limited).store("limited", "eu");
+        fixture.tenant(&vci("unlimited")).store("unlimited", "eu");
+
+        let controller = auto_deletion("us");
+        let changes = [Change::Cluster("eu".to_owned()), Change::Region("us".to_owned())];
+        for change in &changes {
+            assert!(controller.affected_keys(&fixture.cache, change).is_empty());
+        }
+
+        fixture.cluster("eu", "us", true);
+        for change in &changes {
+            assert_eq!(
+                controller.affected_keys(&fixture.cache, change),
+                [tenant_ref("limited")]
+            );
+        }
+    }
 }

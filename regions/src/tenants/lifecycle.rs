@@ -20,6 +20,7 @@
 mod deletion;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::access::limits::CLUSTER_TENANTS;
@@ -31,7 +32,9 @@ use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::virtual_cluster_instance::store_limits;
 use hanse_api::tenants::{VirtualClusterInstance, home};
 use hanse_api::{Condition, Conditions, Timestamp};
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
+use hanse_controller::{
+    CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, TENANT_RESYNC_INTERVAL,
+};
 
 use self::deletion::{plan_deletion, plan_finalization};
 use super::conditions::{self, ISOLATED, ONLINE, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED};
@@ -42,6 +45,9 @@ use super::{helm, maintenance, replicas, restore, sleep_status, upgrades};
 use crate::agents::intents::tenant_intent;
 use crate::cache::{Change, ManagementCache};
 use crate::metrics::LifecycleMetrics;
+
+/// Interval at which a tenant cluster is planned again while its region waits for the first report of its host.
+const FIRST_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reconciler for the lifecycle of one scope's tenant clusters.
 #[derive(Debug)]
@@ -86,6 +92,7 @@ impl Reconciler for TenantLifecycle {
     type Step = Step;
 
     const NAME: &'static str = "tenant_lifecycle";
+    const RESYNC_INTERVAL: Duration = TENANT_RESYNC_INTERVAL;
     const CONCURRENCY: usize = 32;
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
@@ -270,9 +277,13 @@ fn plan_live_tenant(
             super::key_rotation::observe(cache, spec, tenant);
         });
     }
-    if spec.cluster.is_empty() || awaits_first_report(cache, &spec.cluster) {
-        // It was restored and waits for placement, or its region knows nothing about it yet.
+    if spec.cluster.is_empty() {
+        // It was restored and waits for placement.
         return Plan::converged();
+    }
+    if awaits_first_report(cache, &spec.cluster) {
+        // Its region knows nothing about it yet. The report does not select a tenant cluster that sleeps.
+        return Plan::requeue(now.plus(FIRST_REPORT_INTERVAL));
     }
     if tenant.object.status.placement.epoch > spec.epochs.current() {
         // It has moved, and the cached store still names the previous host, whose reports no longer count.

@@ -11,6 +11,7 @@
 //! **Assumptions.** The gateways record activity well within the inactivity limit.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
@@ -20,7 +21,9 @@ use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::loss::Operation;
 use hanse_api::tenants::sleep::{self, AutoSleep, SleepType, TimerOutcome};
-use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome};
+use hanse_controller::{
+    ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome, TENANT_RESYNC_INTERVAL,
+};
 use hanse_nodes::Inspector;
 use hanse_state::objects::{AuditAuthor, ObjectError, ObjectKey, Op, StoredObject};
 use hanse_telemetry::metrics::{Registry, collect, gauge_vec, register_callback};
@@ -65,6 +68,7 @@ impl Reconciler for Sleep {
     type Step = Step;
 
     const NAME: &'static str = "sleep";
+    const RESYNC_INTERVAL: Duration = TENANT_RESYNC_INTERVAL;
 
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
         match change {

@@ -13,6 +13,7 @@
 //! current content, even if its rollout has not reached the tenant cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::access::Project;
@@ -26,7 +27,9 @@ use hanse_api::tenants::request::TenantRequest;
 use hanse_api::tenants::virtual_cluster_instance::template_name;
 use hanse_api::tenants::{VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_api::{Condition, Conditions, Timestamp, json};
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, key_of};
+use hanse_controller::{
+    CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, TENANT_RESYNC_INTERVAL, key_of,
+};
 use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
 use hanse_template::update::{Action, pattern};
@@ -83,6 +86,7 @@ impl Reconciler for Templates {
     type Step = Step;
 
     const NAME: &'static str = "templates";
+    const RESYNC_INTERVAL: Duration = TENANT_RESYNC_INTERVAL;
     // Each run may occupy a blocking thread.
     const CONCURRENCY: usize = 4;
 

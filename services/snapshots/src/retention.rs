@@ -19,7 +19,9 @@ use hanse_api::services::snapshot::{SnapshotPhase, SnapshotTrigger};
 use hanse_api::services::snapshot_rules::{has_file, is_restorable, is_used_by, owner_of};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::limits::project_limits;
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of, uptime};
+use hanse_controller::{
+    CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, TENANT_RESYNC_INTERVAL, key_of, uptime,
+};
 use hanse_state::objects::Op;
 use std::time::Duration;
 
@@ -53,6 +55,7 @@ impl Reconciler for SnapshotRetention {
     type Step = Step;
 
     const NAME: &'static str = "snapshot_retention";
+    const RESYNC_INTERVAL: Duration = TENANT_RESYNC_INTERVAL;
 
     fn affected_keys(&self, _cache: &SnapshotCache, tenant: &ObjectRef) -> Vec<ObjectRef> {
         vec![tenant.clone()]

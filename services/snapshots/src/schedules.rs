@@ -22,7 +22,8 @@ use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::limits::project_limits;
 use hanse_controller::{
-    CachedObject, ObjectRef, Plan, PlannedStep, Reconciler, StepCtx, StepError, StepOutcome, key_of,
+    CachedObject, ObjectRef, Plan, PlannedStep, Reconciler, StepCtx, StepError, StepOutcome, TENANT_RESYNC_INTERVAL,
+    key_of,
 };
 use hanse_state::objects::Op;
 use std::time::Duration;
@@ -54,6 +55,7 @@ impl Reconciler for Schedules {
     type Step = Step;
 
     const NAME: &'static str = "snapshot_schedules";
+    const RESYNC_INTERVAL: Duration = TENANT_RESYNC_INTERVAL;
     /// Each plan counts the project's snapshots, and must see those of the previous one.
     const CONCURRENCY: usize = 1;
 

@@ -35,7 +35,9 @@ use hanse_api::tenants::encryption::PROVIDER_CONFIG_FLAG;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::rotation::{RevocationCount, Revocations};
 use hanse_api::tenants::virtual_cluster_instance::definition;
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_controller::{
+    CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, TENANT_RESYNC_INTERVAL,
+};
 
 use crate::cache::{Change, ManagementCache};
 use std::time::Duration;
@@ -61,6 +63,7 @@ impl Reconciler for KeyRotation {
     type Step = Step;
 
     const NAME: &'static str = "key_rotation";
+    const RESYNC_INTERVAL: Duration = TENANT_RESYNC_INTERVAL;
     // A rotation makes progress in many runs in a row, and a compromise must not wait behind their backoff.
     const MAX_HOT_LOOP_DELAY: Duration = Duration::from_millis(500);
 
