@@ -232,6 +232,14 @@ pub fn kind_prefix(kind: &KindName) -> String {
     format!("/registry/{}/{}/", kind.group, kind.plural)
 }
 
+/// Returns the [`kind_prefix`] with which `key` begins, or `None` if it is not the key of an object.
+pub(crate) fn kind_prefix_of(key: &[u8]) -> Option<&[u8]> {
+    let rest = key.strip_prefix(REGISTRY_PREFIX.as_bytes())?;
+    let mut slashes = rest.iter().enumerate().filter(|(_, byte)| **byte == b'/');
+    let (after_plural, _) = slashes.nth(1)?;
+    key.get(..=REGISTRY_PREFIX.len() + after_plural)
+}
+
 /// Returns the key prefix of a kind's objects in one namespace.
 pub fn namespace_prefix(kind: &KindName, namespace: &str) -> String {
     format!("/registry/{}/{}/{namespace}/", kind.group, kind.plural)

@@ -8,7 +8,7 @@ use hanse_api::access::{
     ClusterAccess, ClusterAccessSpec, ClusterRoleTemplate, EntityInfo, GROUP_ADMINS, GROUP_AUTHENTICATED,
     GROUP_TEAM_PREFIX, GROUP_USER_PREFIX, Owner, PolicyRule, Principal, Role, RoleName, Roles, Team, TeamSpec, User,
 };
-use hanse_api::kinds::TEAMS;
+use hanse_api::kinds::{KindName, TEAMS};
 use hanse_api::name::check_subdomain;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_base::cache::GenerationalCache;
@@ -223,6 +223,13 @@ impl RbacCache {
     pub fn version(&self) -> Option<CacheVersion> {
         let generation = self.generation.current()?;
         Some((self.objects.store().revision(), generation))
+    }
+
+    /// Like [`Self::version`], for a lookup that reads nothing but the snapshot and objects of `kinds`. Writes to other
+    /// kinds do not change it.
+    pub(crate) fn version_of(&self, kinds: &[KindName]) -> Option<CacheVersion> {
+        let generation = self.generation.current()?;
+        Some((self.objects.store().machine().unchanged_since(kinds), generation))
     }
 
     /// Makes the next lookup read the replica. The cache otherwise learns of a change a moment after the replica.

@@ -18,7 +18,7 @@
 //! 4. Readers, which run concurrently: `read`, `hash`, [`export`], and `transfer` for migrations.
 //! 5. The only writer: `stage`, which executes the commands that the group's [`feature_level`] allows.
 //!
-//! `watch` connects the writer with the clients that wait for its changes.
+//! `watch` connects the writer with the clients that wait for its changes, and `last_changes` with caches.
 
 mod alarm;
 mod audit;
@@ -28,6 +28,7 @@ pub mod export;
 pub mod feature_level;
 pub(crate) mod hash;
 pub(crate) mod index;
+mod last_changes;
 pub mod limits;
 pub(crate) mod load;
 pub(crate) mod ownership;
@@ -55,6 +56,7 @@ use crate::error::StoreError;
 use crate::key_space::Access;
 use crate::keys::{self, GroupId, KeySpace};
 use crate::metrics::{self, CommandKind, MachineMetrics};
+use crate::mvcc::last_changes::LastChanges;
 use crate::mvcc::record::StateRecord;
 use crate::mvcc::space::Space;
 use crate::mvcc::stage::{Stage, after_restore};
@@ -64,6 +66,7 @@ use crate::pb::CommandResult;
 use crate::pb::{Command, Outcome, command};
 use crate::watch::WatchItem;
 use bytes::Bytes;
+use hanse_meta::kinds::KindName;
 use hanse_telemetry::metrics::MetricFamily;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
@@ -118,6 +121,8 @@ impl Shared {
 pub struct Machine {
     shared: Arc<Shared>,
     stage: Mutex<Stage>,
+    /// Updated before a revision is published, so that it covers every revision that a reader can see.
+    last_changes: RwLock<LastChanges>,
 }
 
 impl std::fmt::Debug for Machine {
@@ -200,6 +205,7 @@ impl Machine {
         Ok(Self {
             shared,
             stage: Mutex::new(stage),
+            last_changes: RwLock::new(LastChanges::at(state.revision)),
         })
     }
 
@@ -211,6 +217,14 @@ impl Machine {
     /// Returns the revision that is visible to readers.
     pub fn revision(&self) -> i64 {
         self.shared.revision()
+    }
+
+    /// Returns a visible revision since which no object of `kinds` in the registry has changed. If two calls return the
+    /// same revision, all local reads of those kinds between them see the same objects.
+    pub fn unchanged_since(&self, kinds: &[KindName]) -> i64 {
+        // A change that is recorded but not yet visible must not label what a reader sees before it.
+        let visible = self.revision();
+        self.last_changes.read().of(kinds).min(visible)
     }
 
     /// Returns the key space of `access`, after checking the host epoch and that this group serves it.
@@ -335,6 +349,9 @@ impl Machine {
                 "revision {} is published out of order",
                 commit.revision
             );
+            if space.name == KeySpace::Registry {
+                self.last_changes.write().record(commit);
+            }
             space
                 .dispatcher
                 .dispatch(commit, || published.store(commit.revision, Ordering::Release));
@@ -414,6 +431,7 @@ impl Machine {
         self.shared
             .requires_ownership
             .store(loaded.requires_ownership, Ordering::Release);
+        *self.last_changes.write() = LastChanges::at(loaded.state.revision);
         self.shared.published.store(loaded.state.revision, Ordering::Release);
         for space in self.shared.all_spaces() {
             space.dispatcher.mark_all_unsynced();

@@ -5,6 +5,7 @@
 mod audit;
 mod budget;
 mod corruption;
+mod last_changes;
 mod limits;
 mod local_store;
 mod log_writer;

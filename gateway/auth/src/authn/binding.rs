@@ -10,7 +10,7 @@ use hanse_api::access::{
     AccessKey, Action, Grantor, KeyReference, ObjectAccess, Owner, Principal, RoleName, Roles, Scope, Target, Team,
     User, decide,
 };
-use hanse_api::kinds::USERS;
+use hanse_api::kinds::{ACCESS_KEYS, KindName, SIGN_OUTS, TEAMS, USERS};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_api::tenants::sleep::annotations::IGNORE_ACTIVITY;
 use hanse_state::objects::{ObjectError, ObjectKey, Stored};
@@ -20,6 +20,10 @@ use std::collections::BTreeMap;
 pub(super) const MAX_CHAIN_LEN: usize = 8;
 /// Maximum number of objects that one scope names.
 pub const MAX_SCOPE_OBJECTS: usize = 64;
+
+/// The kinds that the validation of a key reads, apart from the roles, unless a key in its chain has an idle timeout or
+/// names objects in its scope. A cached identity outlives writes to all other kinds.
+pub(super) const VALIDATED_KINDS: [KindName; 4] = [ACCESS_KEYS, USERS, TEAMS, SIGN_OUTS];
 
 /// An access key that is valid now.
 #[derive(Clone, Debug)]
@@ -36,6 +40,8 @@ pub struct ValidKey {
     pub(super) expires: Option<Timestamp>,
     /// True if a key in the chain has an idle timeout.
     pub(super) has_idle_timeout: bool,
+    /// True if a key in the chain names objects in its scope.
+    pub(super) has_scope_objects: bool,
     /// True if a key in the chain is marked as not counting as activity of tenant clusters.
     pub(super) ignores_activity: bool,
     /// Time of the login, if the key is its direct result.
@@ -95,6 +101,7 @@ impl Authenticator {
 
             valid.expires = earliest(valid.expires, ancestor.expires);
             valid.has_idle_timeout |= ancestor.has_idle_timeout;
+            valid.has_scope_objects |= ancestor.has_scope_objects;
             valid.ignores_activity |= ancestor.ignores_activity;
 
             let lifetime = valid.parent.get_or_insert(ParentLifetime {
@@ -157,6 +164,7 @@ impl Authenticator {
             }],
             expires: key.capped_expiry(self.max_key_lifetime).or(key.spec.expires),
             has_idle_timeout: key.spec.idle_timeout().is_some(),
+            has_scope_objects: key.spec.scope.has_entries(),
             ignores_activity: [&key.metadata.labels, &key.metadata.annotations]
                 .iter()
                 .any(|map| map.get(IGNORE_ACTIVITY).is_some_and(|value| value == "true")),

@@ -23,6 +23,8 @@ pub(super) struct Lineage {
     pub(super) owner_uid: String,
     /// The key, its parent, and so on.
     pub(super) chain: Vec<KeyReference>,
+    /// True if a key in `chain` names objects in its scope.
+    pub(super) has_scope_objects: bool,
     /// Creator of the key, unless that is its owner.
     pub(super) creator: Option<Grantor>,
     /// Time of the login, if the key or its `source` is its direct result.

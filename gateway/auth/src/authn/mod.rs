@@ -1,8 +1,8 @@
 //! Authentication of access keys, scoped tokens and ID tokens.
 //!
-//! Every request looks up its access key in this server's applied state. A cached result is used only if nothing was
-//! applied since. A revoked or disabled key therefore stops working as soon as this server applies the change.
-//! Long-running requests are notified of changes ([`crate::permission_changes`]).
+//! Every request looks up its access key in this server's applied state. A cached result is used only if no change
+//! of the kinds that it was read from was applied since. A revoked or disabled key therefore stops working as soon as
+//! this server applies the change. Long-running requests are notified of changes ([`crate::permission_changes`]).
 
 pub mod activity;
 mod bearer;
@@ -30,6 +30,7 @@ use crate::freshness::Freshness;
 use crate::rbac_cache::{LookupCache, RbacCache};
 use crate::sealed::open;
 use activity::ActivityTracker;
+use binding::VALIDATED_KINDS;
 use derive::Lineage;
 use hanse_api::access::{AccessKey, AccessKeySpec, Owner, Principal, User};
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -110,8 +111,10 @@ pub struct Authenticator {
     freshness: Freshness,
     delegations: Delegations,
     id_tokens: Option<Arc<dyn IdTokenVerifier>>,
-    /// Cache of identities, by key ID and secret hash.
-    cache: LookupCache<Identity>,
+    /// Cache of the identities that depend only on [`VALIDATED_KINDS`], by key ID and secret hash.
+    unscoped: LookupCache<Identity>,
+    /// Cache of those that also depend on the objects in a scope. Any write invalidates it.
+    scoped: LookupCache<Identity>,
     max_key_lifetime: Option<Duration>,
 }
 
@@ -135,7 +138,8 @@ impl Authenticator {
             delegations,
             id_tokens,
             leader_lookups: Arc::new(Semaphore::new(MAX_LEADER_LOOKUPS)),
-            cache: LookupCache::default(),
+            unscoped: LookupCache::default(),
+            scoped: LookupCache::default(),
             max_key_lifetime: None,
         }
     }
@@ -239,10 +243,14 @@ impl Authenticator {
         let hash = sha256_hex(presented.secret.as_bytes());
         let cache_key = [id.as_bytes(), b".", hash.as_bytes()].concat();
 
+        let unscoped_version = self.rbac.version_of(&VALIDATED_KINDS);
+        let scoped_version = self.rbac.version();
+        let cached = self.unscoped.get(&cache_key, unscoped_version);
+        let cached = cached.or_else(|| self.scoped.get(&cache_key, scoped_version));
+
         let now = self.clock.wall();
-        let state = self.rbac.version();
         let is_unexpired = |identity: &Identity| identity.expires.is_none_or(|end| end > now);
-        let identity = match self.cache.get(&cache_key, state).filter(is_unexpired) {
+        let identity = match cached.filter(is_unexpired) {
             Some(identity) => identity,
             None => {
                 let key = self.get(id).await?;
@@ -250,7 +258,11 @@ impl Authenticator {
                 let identity = self.identity_from_key(&key, presented, &REQUEST_KEY_TYPES).await?;
                 // A key with an idle timeout is not cached, because each use moves its expiry.
                 if !identity.has_idle_timeout {
-                    self.cache.put(cache_key, state, identity.clone());
+                    if identity.lineage.has_scope_objects {
+                        self.scoped.put(cache_key, scoped_version, identity.clone());
+                    } else {
+                        self.unscoped.put(cache_key, unscoped_version, identity.clone());
+                    }
                 }
                 identity
             }
@@ -381,6 +393,7 @@ impl Authenticator {
             lineage: Lineage {
                 owner_uid: valid.owner_uid,
                 chain: valid.chain,
+                has_scope_objects: valid.has_scope_objects,
                 creator: key.spec.binding.as_ref().and_then(|binding| binding.creator.clone()),
                 logged_in: source.map_or(valid.logged_in, |source| source.logged_in),
                 signed_in: key.metadata.creation_timestamp.filter(|_| is_browser),

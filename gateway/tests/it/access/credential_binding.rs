@@ -5,7 +5,9 @@ use super::oidc::{login_key, start_with_provider, whoami};
 use super::oidc_fixture::OffsetClock;
 use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, soon};
 use hanse_api::access::GROUP_ADMINS;
-use hanse_api::kinds::{ACCESS_KEYS, CLUSTER_ROLE_TEMPLATES, PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{
+    ACCESS_KEYS, CLUSTER_ROLE_TEMPLATES, PROJECTS, SIGN_OUTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
+};
 use hanse_crypto::pki::sha256_hex;
 use hanse_gateway::{Oidc, access_key};
 use serde_json::{Value, json};
@@ -142,6 +144,36 @@ async fn credentials_do_not_work_for_a_later_owner_with_the_same_name() {
         admin.post(&format!("{KEYS}/{key}/rotate"), &json!({})).await.fails(409);
     }
     admin.post(OWN, &rebind).await.fails(422);
+}
+
+#[tokio::test]
+async fn cached_identity_ends_with_the_write_that_revokes_it() {
+    let (fixture, _) = start().await;
+    let admin = fixture.admin();
+    fixture.put(&TEAMS, "", "ops", json!({ "users": ["admin"] })).await;
+    fixture.user("ann", &[]).await;
+    fixture.key("ann", "ann").await;
+
+    let own = create_key(&admin, OWN, "own", json!({})).await;
+    let of_user = fixture.client(Some(access_key("ann", "ann-secret")));
+    let of_team = create_key(&admin, KEYS, "team", json!({ "team": "ops" })).await;
+    let scoped = create_key(&admin, OWN, "scoped", json!({ "scope": demo_scope(false) })).await;
+
+    for (client, kind, namespace, name) in [
+        (own, ACCESS_KEYS, "", "own"),
+        (of_user, USERS, "", "ann"),
+        (of_team, TEAMS, "", "ops"),
+        (scoped, VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo"),
+    ] {
+        assert!(is_valid(&client).await, "{name}");
+        fixture.remove(&kind, namespace, name).await;
+        assert!(!is_valid(&client).await, "{name}");
+    }
+
+    let login = log_in(&fixture, "bob").await;
+    assert!(is_valid(&login).await);
+    fixture.put(&SIGN_OUTS, "", "bob", json!({})).await;
+    assert!(!is_valid(&login).await);
 }
 
 #[tokio::test]
