@@ -2,6 +2,7 @@
 //!
 //! - [`run_maintenance`] runs on every member. It prunes compacted versions, sends progress notifications to idle
 //!   watches and deletes abandoned partial snapshots.
+//! - [`notify_leader_loss`] tells the watches that require a leader when there is none.
 //! - [`leases`] revokes expired leases, and [`feature_level`] raises the feature level. Both act only on the leader.
 
 pub(crate) mod feature_level;
@@ -21,6 +22,10 @@ const TICKS_PER_SWEEP: u64 = 60;
 const KEYS_PER_STEP: usize = 512;
 /// Delay between pruning steps, so that pruning does not starve other work.
 const STEP_PAUSE: Duration = Duration::from_millis(2);
+/// Interval at which a member checks for a leader on behalf of all its watches.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of consecutive checks without a leader after which the watches are told, as in etcd.
+const MAX_LEADERLESS_CHECKS: u32 = 3;
 
 /// Runs this member's periodic maintenance until `stop` is cancelled.
 ///
@@ -56,6 +61,27 @@ pub(crate) async fn notify_watch_progress(group: Arc<Group>, stop: CancellationT
             biased;
             () = stop.cancelled() => return Ok(()),
             () = group.clock().sleep(group.settings().watch_progress_interval) => group.machine.notify_progress(),
+        }
+    }
+}
+
+/// Tells the watches whenever this member has had no leader for several checks, until `stop` is cancelled.
+pub(crate) async fn notify_leader_loss(group: Arc<Group>, stop: CancellationToken) -> Result<(), BoxError> {
+    let mut leaderless_checks = 0_u32;
+    loop {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return Ok(()),
+            () = group.clock().sleep(LEADER_CHECK_INTERVAL) => {}
+        }
+
+        leaderless_checks = if group.has_leader() {
+            0
+        } else {
+            leaderless_checks.saturating_add(1)
+        };
+        if leaderless_checks >= MAX_LEADERLESS_CHECKS {
+            group.machine.notify_leader_loss();
         }
     }
 }

@@ -256,6 +256,7 @@ impl StartupContext<'_> {
         tasks.spawn("feature level", upgrade);
         tasks.spawn("maintenance", maintenance::run_maintenance(group(), stop()));
         tasks.spawn("watch progress", maintenance::notify_watch_progress(group(), stop()));
+        tasks.spawn("leader loss", maintenance::notify_leader_loss(group(), stop()));
 
         if id == GroupId::MANAGEMENT {
             tasks.spawn("connections", preconnect::keep_connected(group(), stop()));

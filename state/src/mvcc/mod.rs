@@ -123,6 +123,7 @@ pub struct Machine {
     stage: Mutex<Stage>,
     /// Updated before a revision is published, so that it covers every revision that a reader can see.
     last_changes: RwLock<LastChanges>,
+    leader_losses: tokio::sync::watch::Sender<()>,
 }
 
 impl std::fmt::Debug for Machine {
@@ -206,6 +207,7 @@ impl Machine {
             shared,
             stage: Mutex::new(stage),
             last_changes: RwLock::new(LastChanges::at(state.revision)),
+            leader_losses: tokio::sync::watch::Sender::new(()),
         })
     }
 
@@ -452,6 +454,17 @@ impl Machine {
         for space in self.shared.all_spaces() {
             space.dispatcher.notify_progress(&self.shared);
         }
+    }
+
+    /// Tells the subscribers of [`Self::leader_losses`] that this member has been without a leader for longer than an
+    /// election takes. Repeat the call while that lasts.
+    pub fn notify_leader_loss(&self) {
+        self.leader_losses.send_replace(());
+    }
+
+    /// Subscribes to the later calls of [`Self::notify_leader_loss`], after which watches may be missing events.
+    pub fn leader_losses(&self) -> tokio::sync::watch::Receiver<()> {
+        self.leader_losses.subscribe()
     }
 
     /// Ends all watches at shutdown, so that their clients resume on another member.

@@ -14,6 +14,24 @@ fn term(cluster: &Cluster, id: NodeId) -> u64 {
 }
 
 #[tokio::test]
+async fn isolated_follower_tells_its_watches_that_it_has_no_leader() {
+    let mut cluster = Cluster::start_linked(3, patient()).await;
+    let leader = cluster.leader(TENANTS).await;
+    let follower = (1..=3).find(|id| *id != leader).unwrap();
+    cluster.restart_with(follower, short_elections()).await;
+    let store = cluster.store(follower, TENANTS);
+    eventually("the leader", async || store.has_leader()).await.unwrap();
+
+    let on_follower = store.machine().leader_losses();
+    let on_leader = cluster.store(leader, TENANTS).machine().leader_losses();
+    cluster.isolate(follower, true);
+    eventually("the loss of the leader", async || on_follower.has_changed().unwrap())
+        .await
+        .unwrap();
+    assert!(!on_leader.has_changed().unwrap());
+}
+
+#[tokio::test]
 async fn returning_follower_does_not_depose_the_leader() {
     let mut cluster = Cluster::start_linked(3, patient()).await;
     let leader = cluster.leader(TENANTS).await;

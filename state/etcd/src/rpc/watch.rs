@@ -7,7 +7,6 @@ use super::grpc_errors::to_etcd_status;
 use super::watch_set::{TaggedItem, WatchSet};
 use super::{Service, granted_access, requires_leader, to_status};
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt};
 use hanse_state::StoreError;
 use hanse_state::pb::{self, watch_request::RequestUnion, watch_server::Watch as WatchApi};
@@ -15,6 +14,7 @@ use hanse_state::store::{Access, WatchItem, WatchRequest};
 use prost::Message;
 use std::collections::VecDeque;
 use std::time::Duration;
+use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Maximum number of watches per stream. The key space has a separate limit. kube-apiserver uses one watch per
@@ -24,10 +24,8 @@ const MAX_WATCHES: usize = 20_000;
 const MAX_BATCHED_REVISIONS: usize = 128;
 /// Size of events in bytes at which a response is sent or, if the client requested it, split into fragments.
 const FRAGMENT_BYTES: usize = hanse_state::mvcc::MAX_REQUEST_BYTES;
-/// Interval at which a stream that requires a leader checks for one.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of consecutive checks without a leader after which such a stream fails.
-const MAX_LEADERLESS_CHECKS: u32 = 3;
+/// Time for which a new stream that requires a leader waits for one.
+const LEADER_WAIT: Duration = Duration::from_secs(3);
 /// Interval at which a new stream that waits for a leader checks for one.
 const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Watch ID of responses that do not belong to a watch.
@@ -55,8 +53,7 @@ impl WatchApi for Service {
             watches: WatchSet::default(),
             out: VecDeque::new(),
             needs_leader,
-            leaderless_checks: 0,
-            leader_check: self.clock.sleep(LEADER_CHECK_INTERVAL),
+            leader_losses: self.store.machine().leader_losses(),
             ended: false,
         };
 
@@ -75,7 +72,7 @@ impl Service {
     ///
     /// A new stream gets as long as an open one, which is enough for a split vote.
     async fn wait_for_leader(&self) -> Result<(), Status> {
-        let deadline = self.clock.mono() + LEADER_CHECK_INTERVAL * MAX_LEADERLESS_CHECKS;
+        let deadline = self.clock.mono() + LEADER_WAIT;
         while !self.store.has_leader() {
             if self.clock.mono() >= deadline {
                 return Err(StoreError::NoLeader.status());
@@ -93,8 +90,7 @@ struct WatchSession {
     watches: WatchSet,
     out: VecDeque<Result<pb::WatchResponse, Status>>,
     needs_leader: bool,
-    leaderless_checks: u32,
-    leader_check: BoxFuture<'static, ()>,
+    leader_losses: watch::Receiver<()>,
     ended: bool,
 }
 
@@ -120,20 +116,10 @@ impl WatchSession {
                     None => return None,
                 },
                 Some(tagged) = self.watches.next() => self.handle_item(tagged),
-                () = &mut self.leader_check, if self.needs_leader => self.check_leader(),
+                Ok(()) = self.leader_losses.changed(), if self.needs_leader => {
+                    self.out.push_back(Err(StoreError::NoLeader.status()));
+                }
             }
-        }
-    }
-
-    fn check_leader(&mut self) {
-        self.leader_check = self.service.clock.sleep(LEADER_CHECK_INTERVAL);
-        self.leaderless_checks = if self.service.store.has_leader() {
-            0
-        } else {
-            self.leaderless_checks + 1
-        };
-        if self.leaderless_checks >= MAX_LEADERLESS_CHECKS {
-            self.out.push_back(Err(StoreError::NoLeader.status()));
         }
     }
 

@@ -118,6 +118,35 @@ async fn open_streams_of_a_former_host_do_not_deliver_the_writes_of_the_next() {
 }
 
 #[tokio::test]
+async fn loss_of_the_leader_ends_only_the_streams_that_require_one() {
+    let (fixture, channel) = serve().await;
+    let machine = hanse_state::Store::machine(fixture.store.as_ref());
+    // A loss before a stream begins does not concern it.
+    machine.notify_leader_loss();
+
+    let create = pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(all())),
+    };
+    let mut request = tonic::Request::new(tokio_stream::iter([create]).chain(tokio_stream::pending()));
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    let response = WatchClient::new(channel.clone()).watch(request).await;
+    let mut strict = response.unwrap().into_inner();
+    assert!(strict.next().await.unwrap().unwrap().created);
+
+    let mut lenient = WatchStream::open(&channel, all()).await;
+    let mut kv = KvClient::new(channel);
+    kv.put(put("a", "before")).await.unwrap();
+    assert_eq!(strict.next().await.unwrap().unwrap().events.len(), 1);
+    assert_eq!(lenient.next().await.events.len(), 1);
+
+    machine.notify_leader_loss();
+    let error = strict.next().await.unwrap().unwrap_err();
+    assert_eq!(error.message(), "etcdserver: no leader");
+    kv.put(put("a", "after")).await.unwrap();
+    assert_eq!(lenient.next().await.events.len(), 1);
+}
+
+#[tokio::test]
 async fn requests_without_access_are_rejected() {
     let fixture = Fixture::memory();
     let services = hanse_etcd::services(fixture.store.clone());
