@@ -37,6 +37,8 @@ use std::time::Duration;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum time for killed processes to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum `GOMAXPROCS`. With one thread, the garbage collector would pause requests.
+const MIN_GO_PROCS: usize = 2;
 
 /// Names of the parts of the isolation in messages.
 const OWN_USER: &str = "a user per tenant";
@@ -195,6 +197,7 @@ impl Isolation {
             user,
             oom_kills: cgroup.as_ref().map_or(0, Cgroup::oom_kills),
             cgroup,
+            cpu_millis: self.config.cpu_millis,
             memory_mib: self.config.memory_mib,
         };
         for record in running {
@@ -288,6 +291,7 @@ fn detect_job_sandbox(data_dir: &Path, is_required: bool) -> Result<JobSandbox, 
 pub struct Sandbox {
     user: Option<u32>,
     cgroup: Option<Cgroup>,
+    cpu_millis: u32,
     memory_mib: u32,
     /// Number of kills for lack of memory that have been reported.
     oom_kills: u64,
@@ -297,6 +301,16 @@ impl Sandbox {
     /// Returns the user and group ID of the tenant's processes, or `None` if they run as the agent's user.
     pub fn user(&self) -> Option<u32> {
         self.user
+    }
+
+    /// Returns the `GOMAXPROCS` for the tenant's processes, or `None` if they may use all CPUs of the host.
+    ///
+    /// Go does not find the limit itself: a process joins its cgroup after it has started, and Kubernetes 1.34 is built
+    /// with `containermaxprocs=0`.
+    pub fn go_max_procs(&self) -> Option<usize> {
+        self.cgroup.as_ref()?;
+        let host_cpus = std::thread::available_parallelism().ok()?;
+        go_max_procs(self.cpu_millis, host_cpus.get())
     }
 
     /// Moves the process of `record` into the cgroup, or kills it if it runs as another user.
@@ -338,6 +352,12 @@ impl Sandbox {
     }
 }
 
+/// Returns the number of threads that fits a CPU limit, as Go 1.25 derives it, unless the host has no more CPUs.
+fn go_max_procs(cpu_millis: u32, host_cpus: usize) -> Option<usize> {
+    let threads = usize::try_from(cpu_millis.div_ceil(1000)).ok()?.max(MIN_GO_PROCS);
+    (threads < host_cpus).then_some(threads)
+}
+
 /// Removes everything that the agent of `data_dir` keeps outside it: cgroups, the shared directory and user IDs.
 /// Processes that still use them are killed. The next agent creates them again.
 pub(crate) async fn release_all(data_dir: &Path, clock: &dyn Clock) -> Result<(), AgentError> {
@@ -366,4 +386,26 @@ async fn until_exited(clock: &dyn Clock, release: impl Fn() -> Result<(), AgentE
 fn kill_if(pid: i32, matches: impl FnOnce() -> bool) -> Result<(), AgentError> {
     let killed = signal_if(pid, Signal::KILL, || Ok(matches())).map(drop);
     killed.map_err(files::file_error("kill", Path::new(&format!("/proc/{pid}"))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn go_threads_follow_the_cpu_limit_but_never_exceed_the_host() {
+        for (cpu_millis, host_cpus, expected) in [
+            (4000, 64, Some(4)),
+            (4001, 64, Some(5)),
+            (100, 64, Some(2)),
+            (4000, 4, None),
+            (4000, 2, None),
+        ] {
+            assert_eq!(
+                go_max_procs(cpu_millis, host_cpus),
+                expected,
+                "{cpu_millis} on {host_cpus}"
+            );
+        }
+    }
 }

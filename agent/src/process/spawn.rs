@@ -94,12 +94,15 @@ impl Process {
 ///
 /// With a `user`, the process has that user and group ID and no supplementary groups. It can never gain privileges.
 ///
+/// `go_max_procs` becomes its `GOMAXPROCS`. That is not part of `spec`, so that a new CPU limit restarts nothing.
+///
 /// # Errors
 ///
 /// Returns an error if the binary cannot be started, or the record or log cannot be written.
 pub fn spawn(
     spec: &ProcessSpec,
     user: Option<u32>,
+    go_max_procs: Option<usize>,
     mark: String,
     run: &Path,
     log: &Path,
@@ -121,6 +124,7 @@ pub fn spawn(
         .args(&spec.args)
         .env_clear()
         .envs(spec.env.iter().map(|(name, value)| (name, value)))
+        .envs(go_max_procs.map(|threads| ("GOMAXPROCS", threads.to_string())))
         .env(MARKER_ENV_VAR, &record.mark)
         .current_dir(&spec.dir)
         .process_group(0)

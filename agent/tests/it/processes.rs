@@ -53,6 +53,7 @@ impl Fixture {
         spawn(
             &self.spec(name, script),
             None,
+            None,
             SystemRng.uuid(),
             &self.run(),
             &self.log(),
@@ -203,7 +204,7 @@ async fn higher_ranks_are_stopped_first() {
             ..fixture.spec(name, &script(name))
         };
         records.push(
-            spawn(&spec, None, SystemRng.uuid(), &fixture.run(), &fixture.log())
+            spawn(&spec, None, None, SystemRng.uuid(), &fixture.run(), &fixture.log())
                 .unwrap()
                 .record()
                 .clone(),
@@ -260,7 +261,7 @@ async fn missing_binary_is_reported_and_leaves_no_record() {
         program: "/no/such/program".into(),
         ..fixture.spec("a", "")
     };
-    let error = spawn(&spec, None, "m".into(), &fixture.run(), &fixture.log()).unwrap_err();
+    let error = spawn(&spec, None, None, "m".into(), &fixture.run(), &fixture.log()).unwrap_err();
     assert!(error.to_string().contains("/no/such/program") && !error.retryable());
     assert!(fixture.records().is_empty());
 }

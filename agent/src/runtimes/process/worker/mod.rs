@@ -567,7 +567,14 @@ impl Worker {
         };
 
         let mark = self.host.rng.uuid();
-        let spawned = process::spawn(spec, sandbox.user(), mark, &self.dir.run(), &self.dir.log());
+        let spawned = process::spawn(
+            spec,
+            sandbox.user(),
+            sandbox.go_max_procs(),
+            mark,
+            &self.dir.run(),
+            &self.dir.log(),
+        );
         let process = spawned.map_err(self.process_error())?;
         sandbox.admit(process.record())?;
 
