@@ -29,5 +29,5 @@ pub use key_pair::KeyPair;
 pub use object::ObjectMeta;
 pub use resource::Resource;
 pub use status::{ApiResult, Cause, Reason, Status};
-pub use store::{GroupProgress, StoreLimits};
+pub use store::{GroupProgress, HostFence, StoreLimits};
 pub use time::Timestamp;

@@ -1,4 +1,4 @@
-//! Limits and status of the store, which appear both in API objects and in the storage crates.
+//! Limits, fences and status of the store, which appear both in API objects and in the storage crates.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,39 @@ impl StoreLimits {
     /// Returns true if no limit is set.
     pub fn is_none(&self) -> bool {
         *self == Self::default()
+    }
+}
+
+/// The host epochs that a key space accepts (docs/design/failover.md#the-fence). Both numbers only grow.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HostFence {
+    /// Lowest accepted epoch.
+    pub epoch: u64,
+    /// The epochs above `epoch` are rejected up to and including this one. They belonged to former standbys.
+    pub revoked_through: u64,
+}
+
+impl HostFence {
+    /// Returns the fence that rejects exactly the epochs below `epoch`.
+    pub const fn at(epoch: u64) -> Self {
+        Self {
+            epoch,
+            revoked_through: 0,
+        }
+    }
+
+    /// Returns true if a host with `epoch` may use the key space.
+    pub const fn admits(self, epoch: u64) -> bool {
+        epoch == self.epoch || (epoch > self.epoch && epoch > self.revoked_through)
+    }
+
+    /// Returns this fence after it was raised to `other`. The order of several calls does not matter.
+    #[must_use]
+    pub fn raised_to(self, other: Self) -> Self {
+        Self {
+            epoch: self.epoch.max(other.epoch),
+            revoked_through: self.revoked_through.max(other.revoked_through),
+        }
     }
 }
 

@@ -8,6 +8,7 @@ mod regional;
 mod registration;
 mod space;
 
+use super::host_epochs::HostRole;
 use crate::access::PolicyRule;
 use crate::tenants::encryption::EncryptionKeys;
 use crate::tenants::version_catalog::{CatalogEntry, Download};
@@ -101,6 +102,13 @@ pub struct TenantIntent {
     pub name: String,
     /// Host epoch, sent with each store call.
     pub epoch: u64,
+    /// Role of this host. It changes within an epoch, and is no part of [`Self::config_digest`].
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub role: HostRole,
+    /// True while the standby's API server has an older version than this intent. An upgrade then replaces only the API
+    /// server, and stays in [`UpgradeStage::Verifying`]: no controller may be newer than any API server.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub holds_controllers: bool,
     /// Number of simulated nodes.
     pub simulated_nodes: u32,
     /// GPUs per simulated node.
@@ -363,7 +371,7 @@ pub enum TenantState {
     /// Processes are being started.
     #[default]
     Starting,
-    /// The API server passed `/readyz` and the built-in objects exist.
+    /// The API server passed `/readyz` and the built-in objects exist. A change of the host's role does not end it.
     Ready,
     /// The processes are running, but the API server does not respond.
     Unhealthy,
@@ -383,6 +391,12 @@ pub struct TenantReport {
     pub tenant: String,
     /// Host epoch that the control plane runs with.
     pub epoch: u64,
+    /// The role that is in effect. It follows [`TenantIntent::role`].
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub role: HostRole,
+    /// True if the host is leaving, runs no controllers, and has finished its requests.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub drained: bool,
     /// Lifecycle state.
     pub state: TenantState,
     /// Human-readable description of what is pending or what failed.

@@ -1,6 +1,6 @@
 //! Internal objects of the control plane, which are never served.
 
-use super::host_epochs::HostEpochs;
+use super::host_epochs::{HostEpochs, HostRole};
 use super::intent::{AppTask, RegionalScope, SpaceIntent, TenantIntent, TenantRole};
 use crate::kinds::AGENT_KEYS;
 use crate::meta::{Object, ObjectMeta, is_zero};
@@ -22,7 +22,7 @@ pub struct TenantStoreSpec {
     pub tenant: String,
     /// Connected cluster that hosts it. Empty from its deletion until it is placed again after a restore.
     pub cluster: String,
-    /// The epoch of that host, and the allocator of new ones.
+    /// The epoch of that host, the second host if there is one, and the allocator of new epochs.
     #[serde(flatten)]
     pub epochs: HostEpochs,
     /// Public service account issuer. It is chosen at the first placement, and never changes. Empty for a vCluster.
@@ -62,6 +62,17 @@ pub struct TenantStoreSpec {
     /// Time until which it must not be delegated, because a change that needs its exact usage is waiting.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undelegated_until: Option<Timestamp>,
+}
+
+/// A host that may write to the key space of a tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListedHost<'a> {
+    /// Its connected cluster.
+    pub cluster: &'a str,
+    /// Its host epoch.
+    pub epoch: u64,
+    /// Its role.
+    pub role: HostRole,
 }
 
 /// The migration of a key space to another store group.
@@ -140,7 +151,26 @@ impl TenantStoreSpec {
     /// [`AgentKeySpec::revocations`] of that agent.
     pub fn assign_to(&mut self, cluster: &str, revocations: u64) {
         cluster.clone_into(&mut self.cluster);
+        self.record_arrival(cluster, revocations, self.epochs.current());
+    }
 
+    /// Makes `cluster` the standby, and records that its agent gets the keys. `revocations` is as for
+    /// [`Self::assign_to`]. Changes nothing if `cluster` is the host, or during another change of hosts.
+    pub fn add_standby(&mut self, cluster: &str, revocations: u64, now: Timestamp) {
+        if cluster != self.cluster && self.epochs.add_standby(cluster, now) {
+            self.record_arrival(cluster, revocations, self.epochs.highest());
+        }
+    }
+
+    /// Makes the standby the host, and lets the previous host leave. Changes nothing without a standby, or while an
+    /// epoch is announced.
+    pub fn promote_standby(&mut self, now: Timestamp) {
+        if let Some(promoted) = self.epochs.promote(&self.cluster, now) {
+            self.cluster = promoted;
+        }
+    }
+
+    fn record_arrival(&mut self, cluster: &str, revocations: u64, epoch: u64) {
         let oldest = self.keys.previous.as_ref().unwrap_or(&self.keys.newest);
         let is_repeated = |holder: &KeyHolder| holder.cluster == cluster && holder.revocations == revocations;
         self.arrivals
@@ -148,8 +178,32 @@ impl TenantStoreSpec {
         self.arrivals.push(KeyHolder {
             cluster: cluster.to_owned(),
             revocations,
-            epoch: self.epochs.current(),
+            epoch,
         });
+    }
+
+    /// Iterates over the hosts that may write: the current one, and then the standby or the leaving one.
+    pub fn hosts(&self) -> impl Iterator<Item = ListedHost<'_>> {
+        let current = ListedHost {
+            cluster: &self.cluster,
+            epoch: self.epochs.current(),
+            role: self.epochs.role(),
+        };
+        let second = self.epochs.second().map(|second| ListedHost {
+            cluster: &second.cluster,
+            epoch: second.epoch,
+            role: if second.is_leaving {
+                HostRole::Leaving
+            } else {
+                HostRole::Standby
+            },
+        });
+        std::iter::once(current).chain(second)
+    }
+
+    /// Returns the epoch and the role of `cluster`, if it is one of [`Self::hosts`].
+    pub fn host(&self, cluster: &str) -> Option<ListedHost<'_>> {
+        self.hosts().find(|host| host.cluster == cluster)
     }
 
     /// Iterates over the agents that may have any keys which the control plane trusts.

@@ -35,14 +35,16 @@ pub mod version_skew;
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus};
 pub use delegation::{Delegation, RegionalRegistry, RegistryHeartbeat};
 pub use drill::{Drill, DrillPhase, DrillSpec, DrillStatus, ProbeResult};
-pub use hanse_meta::{GroupProgress, StoreLimits};
-pub use host_epochs::HostEpochs;
+pub use hanse_meta::{GroupProgress, HostFence, StoreLimits};
+pub use host_epochs::{HostEpochs, HostRole, MAX_DRAIN_TIME, SecondHost};
 pub use internal::{
     AgentKey, AgentKeySpec, EnrolmentToken, EnrolmentTokenSpec, IntentObject, JoinToken, JoinTokenSpec, JoinTokenUse,
     RegionLease, RegionLeaseSpec, RevokedKey, RevokedKeySpec, TenantStore, TenantStoreSpec, agent_key,
 };
 pub use placement_policy::{PlacementPolicy, PlacementPolicySpec};
-pub use placement_status::{HostChange, HostChangeReason, MoveRequest, PlacementStatus};
+pub use placement_status::{
+    HostChange, HostChangeReason, MoveRequest, PlacementStatus, Routes, StandbyFailure, StandbyStatus,
+};
 pub use region::{RaftGroupName, Region, RegionSpec, RegionStatus};
 pub use server::{MemberRole, ReplicaStatus, RoundTrip, Server, ServerSpec, ServerStatus};
 pub use store_group::{StoreClass, StoreGroup, StoreGroupIds, StoreGroupSpec, StoreGroupStatus};

@@ -3,8 +3,10 @@
 //! The controllers and the gateway both decide with these functions, so a dry run predicts what a controller does.
 
 mod runtime;
+mod standby;
 
 pub use runtime::{lacks_nodes, runtime_on, runtime_problem};
+pub use standby::{PrimaryHost, check_standby, choose_standby};
 
 use super::Cluster;
 use super::intent::{BackingStore, Runtime};
@@ -37,6 +39,8 @@ pub struct Rules {
     pub has_explicit_wait: bool,
     /// Time for which the requested region must be healthy before a failback. `None` disables failback.
     pub failback_after: Option<Duration>,
+    /// True if the tenant cluster is to have a standby.
+    pub standby: bool,
     /// True if a failover or a drain may delete the volumes of a vCluster.
     pub discard_volumes: bool,
     /// Place of the state of a new tenant cluster under the `helm` runtime, if a policy sets it.
@@ -51,6 +55,7 @@ impl Default for Rules {
             failover_after: Some(Duration::from_secs(DEFAULT_FAILOVER_AFTER_SECONDS.into())),
             has_explicit_wait: false,
             failback_after: Some(Duration::from_secs(DEFAULT_FAILBACK_AFTER_SECONDS.into())),
+            standby: false,
             discard_volumes: false,
             backing_store: None,
         }
@@ -97,7 +102,7 @@ pub struct PlacementError(pub String);
 /// Returns the rules that a project and a tenant cluster select. `lookup` finds a policy by name.
 ///
 /// The tenant's policy can only narrow the project's allowed regions, and cannot override its backing store. Each other
-/// field that it sets replaces the project's.
+/// field that it sets replaces the project's. The tenant's own setting for a standby replaces that of both.
 ///
 /// # Errors
 ///
@@ -142,6 +147,7 @@ pub fn rules(
 
         rules.backing_store = rules.backing_store.or(policy.backing_store);
         rules.has_explicit_wait |= policy.failover.after_seconds.is_some();
+        rules.standby = policy.standby.unwrap_or(rules.standby);
         rules.discard_volumes = policy.discard_volumes.unwrap_or(rules.discard_volumes);
         fails_over = policy.failover.enabled.unwrap_or(fails_over);
         failover_seconds = policy.failover.after_seconds.unwrap_or(failover_seconds);
@@ -149,6 +155,7 @@ pub fn rules(
         failback_seconds = policy.failback.after_seconds.unwrap_or(failback_seconds);
     }
 
+    rules.standby = tenant.standby.unwrap_or(rules.standby);
     rules.failback_after = fails_back.then(|| Duration::from_secs(failback_seconds.into()));
     rules.failover_after = fails_over.then(|| Duration::from_secs(failover_seconds.into()));
     Ok(rules)
@@ -444,7 +451,7 @@ fn explain(request: &PlacementRequest, candidates: &[Candidate]) -> String {
 mod tests {
     use super::*;
 
-    fn candidate(cluster: &str, tenants: usize) -> Candidate {
+    pub(super) fn candidate(cluster: &str, tenants: usize) -> Candidate {
         Candidate {
             cluster: cluster.into(),
             region: cluster.into(),
@@ -498,6 +505,28 @@ mod tests {
         assert_eq!(rules_of("manual", "east").unwrap().failover_after, None);
         assert!(rules_of("west", "asia").unwrap_err().0.contains("allows no region"));
         assert!(rules_of("gone", "west").unwrap_err().0.contains("does not exist"));
+    }
+
+    #[test]
+    fn own_setting_for_a_standby_replaces_that_of_the_policy() {
+        let project = crate::json::decode(&serde_json::json!({ "placementPolicy": "any" })).unwrap();
+        for (of_policy, own, expected) in [
+            (None, None, false),
+            (Some(true), None, true),
+            (Some(true), Some(false), false),
+            (Some(false), Some(true), true),
+        ] {
+            let policy = PlacementPolicySpec {
+                standby: of_policy,
+                ..PlacementPolicySpec::default()
+            };
+            let settings = Settings {
+                standby: own,
+                ..Settings::default()
+            };
+            let combined = rules(&project, &settings, |_| Some(policy.clone())).unwrap();
+            assert_eq!(combined.standby, expected, "{of_policy:?} {own:?}");
+        }
     }
 
     #[test]

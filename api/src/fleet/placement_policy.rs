@@ -38,6 +38,9 @@ pub struct PlacementPolicySpec {
     /// Whether a tenant cluster returns to its requested region after a failover or a drain.
     #[serde(skip_serializing_if = "is_default")]
     pub failback: FailbackPolicy,
+    /// True if each tenant cluster gets a standby API server, unless it sets `spec.standby`. The default is false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<bool>,
     /// True if a failover or a drain may move a vCluster that has volume claims, which deletes its volumes. The default
     /// is false.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -52,7 +55,7 @@ pub struct PlacementPolicySpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FailoverPolicy {
-    /// True if the tenant cluster restarts on another connected cluster. The default is true.
+    /// True if the tenant cluster gets another host. The default is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
     /// Seconds for which the host must be unreachable first, from 3 to 86400. The default is 10, or 60 under the
@@ -65,7 +68,7 @@ pub struct FailoverPolicy {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FailbackPolicy {
-    /// True if the tenant cluster returns, which restarts its control plane. The default is true.
+    /// True if the tenant cluster returns, as in a requested move. The default is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
     /// Seconds for which a host in the region must be connected first, from 3 to 86400. The default is 300.

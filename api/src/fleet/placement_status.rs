@@ -7,8 +7,24 @@ use serde::{Deserialize, Serialize};
 
 /// Number of host changes that a tenant cluster's status keeps.
 pub const MAX_HOST_CHANGES: usize = 10;
-/// Reason of the `Relocated` condition if a tenant cluster is back in a drained region, because it failed elsewhere.
-pub const DRAIN_UNDONE: &str = "DrainUndone";
+/// Number of failed standbys that a tenant cluster's status keeps.
+pub const MAX_STANDBY_FAILURES: usize = 3;
+/// Condition that is `True` while the standby can serve. It does not affect readiness. It is absent while the tenant
+/// cluster sleeps, and if it neither has nor asks for a standby.
+pub const STANDBY_READY: &str = "StandbyReady";
+/// Reason of that condition while the standby starts, or waits for the tenant cluster to be ready.
+pub const STANDBY_STARTING: &str = "Starting";
+/// Reason of that condition while the standby's agent is offline, or its API server has stopped responding.
+pub const STANDBY_UNAVAILABLE: &str = "Unavailable";
+/// Reason of that condition if no host fits.
+pub const NO_STANDBY_HOST: &str = "NoHost";
+/// Reason of the event if a standby is removed because it did not run. It is also that of the `Relocated` condition if
+/// a drain has no other host to try.
+pub const STANDBY_FAILED: &str = "StandbyFailed";
+/// Reason of the event if a standby gets a host.
+pub const STANDBY_ADDED: &str = "StandbyAdded";
+/// Reason of the event if a standby is removed for another cause than a failure.
+pub const STANDBY_REMOVED: &str = "StandbyRemoved";
 /// Message with which agents of all versions report a control plane that waits for its turn. That is not a failure.
 pub const STARTUP_QUEUE_MESSAGE: &str = "waiting for other tenants on this host to start";
 
@@ -29,6 +45,15 @@ pub struct PlacementStatus {
     /// Host epoch. It increases with each change of host.
     #[serde(skip_serializing_if = "is_default")]
     pub epoch: u64,
+    /// The second API server: the standby that the spec asks for, or the target of a move in progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbyStatus>,
+    /// Connected cluster that gets no new requests and finishes its last ones: the previous host or a former standby.
+    #[serde(skip_serializing_if = "is_default")]
+    pub leaving_cluster: String,
+    /// The latest hosts on which a standby did not run, oldest first. They are avoided for a while.
+    #[serde(skip_serializing_if = "is_default")]
+    pub standby_failures: Vec<StandbyFailure>,
     /// Connected cluster to which a user has asked to move it. It is cleared when the move is made or rejected.
     #[serde(skip_serializing_if = "is_default")]
     pub requested_cluster: String,
@@ -51,6 +76,68 @@ impl PlacementStatus {
     }
 }
 
+/// The standby API server of a tenant cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StandbyStatus {
+    /// Connected cluster that runs it.
+    pub cluster: String,
+    /// Region of that cluster.
+    pub region: String,
+    /// True if it can serve. It then gets the requests while the host does not respond.
+    pub ready: bool,
+}
+
+/// A standby that did not start, or stopped responding, although its agent was connected.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StandbyFailure {
+    /// Connected cluster that it was to run on.
+    pub cluster: String,
+    /// Time at which it was removed.
+    pub time: Timestamp,
+    /// What went wrong.
+    pub message: String,
+}
+
+/// The hosts that serve a tenant cluster. Gateways and node relays choose among them without a commit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Routes {
+    /// The current host. Empty if there is none.
+    pub primary: String,
+    /// The standby, if it is ready.
+    pub ready_standby: Option<String>,
+    /// The standby, ready or not, or the leaving host. Its open requests and connections may continue.
+    pub second: Option<String>,
+}
+
+impl Routes {
+    /// Returns the routes that `placement` shows.
+    pub fn of(placement: &PlacementStatus) -> Self {
+        let standby = placement.standby.as_ref();
+        let leaving = Some(&placement.leaving_cluster).filter(|cluster| !cluster.is_empty());
+        Self {
+            primary: placement.cluster.clone(),
+            ready_standby: standby.filter(|it| it.ready).map(|it| it.cluster.clone()),
+            second: standby.map(|it| &it.cluster).or(leaving).cloned(),
+        }
+    }
+
+    /// Returns the host for a new request or connection: the primary, unless it is unavailable and a ready standby is
+    /// not. `is_unavailable` returns true for a host that is silent, or has just rejected this request.
+    pub fn choose(&self, is_unavailable: impl Fn(&str) -> bool) -> &str {
+        match &self.ready_standby {
+            Some(standby) if is_unavailable(&self.primary) && !is_unavailable(standby) => standby,
+            Some(_) | None => &self.primary,
+        }
+    }
+
+    /// Returns true if `cluster` is the primary or the second host.
+    pub fn lists(&self, cluster: &str) -> bool {
+        self.primary == cluster || self.second.as_deref() == Some(cluster)
+    }
+}
+
 /// One change of a tenant cluster's host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -65,7 +152,7 @@ pub struct HostChange {
     pub to: String,
     /// Region of the new cluster.
     pub to_region: String,
-    /// Host epoch that began with this change.
+    /// Host epoch of the new host.
     pub epoch: u64,
     /// Time at which the previous host was last heard from, or began to fail. It is set only for a failover.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -82,9 +169,9 @@ pub struct HostChange {
     /// Reason why the previous host could not run the control plane, although its agent was connected.
     #[serde(skip_serializing_if = "is_default")]
     pub failure: String,
-    /// True if this failover undid a move or a drain.
+    /// True if the new host was the standby, so that no API server had to start.
     #[serde(skip_serializing_if = "is_default")]
-    pub rollback: bool,
+    pub promoted: bool,
     /// True if no user asked for this move, which returned the tenant cluster to its requested region.
     #[serde(skip_serializing_if = "is_default")]
     pub failback: bool,
@@ -130,4 +217,34 @@ pub struct MoveRequest {
     /// Region to which `storeGroup` binds the control plane, if that group is regional. Only the response has it.
     #[serde(skip_serializing_if = "is_default")]
     pub region: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn standby_serves_only_if_it_is_ready_and_the_primary_is_unavailable() {
+        for (is_ready, unavailable, expected) in [
+            (true, "", "eu"),
+            (true, "eu", "us"),
+            (true, "us", "eu"),
+            (true, "eu us", "eu"),
+            (false, "eu", "eu"),
+        ] {
+            let placement = json!({ "cluster": "eu", "standby": { "cluster": "us", "ready": is_ready } });
+            let routes = Routes::of(&serde_json::from_value(placement).unwrap());
+            assert_eq!(routes.choose(|host| unavailable.contains(host)), expected);
+            assert!(routes.lists("us"));
+        }
+    }
+
+    #[test]
+    fn leaving_host_is_listed_but_never_chosen() {
+        let placement = json!({ "cluster": "us", "leavingCluster": "eu" });
+        let routes = Routes::of(&serde_json::from_value(placement).unwrap());
+        assert_eq!(routes.choose(|host| host == "us"), "us");
+        assert!(routes.lists("eu") && !routes.lists("ap"));
+    }
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 /// Admission moves them to `spec`, so they are never stored.
 pub const ANNOTATION_PREFIX: &str = "spec.hanse.dev/";
 /// Names of all settings.
-pub const NAMES: [&str; 13] = [
+pub const NAMES: [&str; 14] = [
     "chartVersion",
     "ignoreWatchersSeconds",
     "kubernetesVersion",
@@ -23,6 +23,7 @@ pub const NAMES: [&str; 13] = [
     "region",
     "simulatedGpusPerNode",
     "simulatedNodes",
+    "standby",
     "store",
     "storeBytes",
     "storeGroup",
@@ -43,6 +44,10 @@ pub struct Settings {
     /// Name of a PlacementPolicy. It can only narrow the regions that the project's policy allows.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "non_empty")]
     pub placement_policy: Option<String>,
+    /// If true, a second API server runs in another region, and answers while the host is lost. If only one region is
+    /// allowed, it runs on another host there. The default is that of the placement policy, or else false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<bool>,
     /// Class of the first store group. `Regional` keeps the objects in one region, where writes are faster. The default
     /// is `MultiRegion`, unless the project has a residency.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -232,7 +237,7 @@ pub(crate) fn read(name: &str, value: &Value) -> Result<Value, String> {
     }
 
     let value = match value.as_str().map(str::parse::<bool>) {
-        Some(Ok(flag)) if name == "pruneApps" => Value::Bool(flag),
+        Some(Ok(flag)) if matches!(name, "pruneApps" | "standby") => Value::Bool(flag),
         _ => value.clone(),
     };
     match json::decode::<Settings>(&json!({ name: value })) {
@@ -307,6 +312,7 @@ mod tests {
                 Some(json!({ "region": "us", "store": "Regional" })),
             ),
             ("pruneApps", "true", Some(json!({ "region": "us", "pruneApps": true }))),
+            ("standby", "false", Some(json!({ "region": "us", "standby": false }))),
             ("region", "7", Some(json!({ "region": "7" }))),
             ("region", "", Some(json!({}))),
             ("simulatedNodes", "", None),

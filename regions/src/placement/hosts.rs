@@ -1,10 +1,11 @@
-//! Maps each tenant to its host cluster and host epoch, so that store requests from the wrong host are rejected early.
+//! Maps each tenant to its hosts and their epochs, so that store requests from the wrong host are rejected early.
 //!
 //! The store's fence is what guarantees safety: it rejects a stale epoch regardless of this check. But the fence does
 //! not know the caller, whereas this check gets the cluster name from the tunnel's client certificate. The cache may be
 //! slightly stale, so anything unknown is rejected with a retryable error.
 
 use hanse_api::access::quota::parse_compute_limits;
+use hanse_api::fleet::Routes;
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::config::objects::ObjectBundle;
 use hanse_api::tenants::virtual_cluster_instance::definition;
@@ -26,7 +27,7 @@ pub enum HostCheckError {
         /// ID of the tenant.
         tenant: String,
     },
-    /// Another cluster hosts the tenant.
+    /// The caller is neither the tenant's host nor its second host.
     #[error("tenant {tenant} is not hosted by cluster {cluster}")]
     WrongHost {
         /// ID of the tenant.
@@ -34,7 +35,7 @@ pub enum HostCheckError {
         /// Name of the calling cluster.
         cluster: String,
     },
-    /// The caller is the host, but uses an old epoch.
+    /// The caller is a host, but uses an old epoch.
     #[error("tenant {tenant}: epoch {called} is stale, the current epoch is {current}")]
     StaleEpoch {
         /// ID of the tenant.
@@ -116,6 +117,23 @@ impl Hosts {
         })
     }
 
+    /// Returns the hosts that serve `tenant`.
+    pub fn routes(&self, tenant: &str) -> Option<Routes> {
+        self.read(tenant, |cache| {
+            let store = &cache.host_of(tenant)?.object.spec;
+            let instance = cache.tenants.object(cache.tenant_ref(tenant)?);
+            let shown = instance.and_then(|instance| Routes::of(&instance.status.placement).ready_standby);
+
+            // The two kinds have separate watches, and only the store says who may write.
+            let standby = store.epochs.standby().map(|standby| &standby.cluster);
+            Some(Routes {
+                primary: store.cluster.clone(),
+                ready_standby: shown.filter(|cluster| Some(cluster) == standby),
+                second: store.epochs.second().map(|second| second.cluster.clone()),
+            })
+        })
+    }
+
     /// Returns the slots that are used on each connected cluster.
     pub fn loads(&self) -> BTreeMap<String, usize> {
         self.cache.read(|cache| {
@@ -187,31 +205,30 @@ impl Hosts {
     ///
     /// # Errors
     ///
-    /// Returns an error unless `cluster` is the tenant's host and `epoch` is the current host epoch in the cache.
+    /// Returns an error unless the cache lists `cluster` with `epoch`, as the host, the standby or the leaving host.
     pub fn check(&self, cluster: &str, tenant: &str, epoch: u64) -> Result<(), HostCheckError> {
         let tenant_owned = || tenant.to_owned();
         let found = self.read(tenant, |cache| {
-            let store = &cache.host_of(tenant)?.object;
-            Some((store.spec.cluster.clone(), store.spec.epochs))
+            let store = &cache.host_of(tenant)?.object.spec;
+            Some((store.host(cluster).map(|host| host.epoch), store.epochs.highest()))
         });
-        let Some((host, epochs)) = found else {
+        let Some((listed, highest)) = found else {
             return Err(HostCheckError::UnknownTenant { tenant: tenant_owned() });
         };
-        let current = epochs.current();
 
-        if epoch > current {
+        if epoch > highest {
             return Err(HostCheckError::UnknownEpoch {
                 tenant: tenant_owned(),
                 called: epoch,
             });
         }
-        if host != cluster {
+        let Some(current) = listed else {
             return Err(HostCheckError::WrongHost {
                 tenant: tenant_owned(),
                 cluster: cluster.to_owned(),
             });
-        }
-        if epoch < current {
+        };
+        if epoch != current {
             return Err(HostCheckError::StaleEpoch {
                 tenant: tenant_owned(),
                 called: epoch,

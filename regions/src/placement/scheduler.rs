@@ -443,7 +443,7 @@ fn plan_assignment(
 
     let restored = cache.stores.get(object_ref).map(|store| &store.object.spec);
     let restored = restored.filter(|store| store.tenant == hosted.metadata.uid);
-    let epochs = restored.map_or(HostEpochs::FIRST, |store| store.epochs);
+    let epochs = restored.map_or(HostEpochs::FIRST, |store| store.epochs.clone());
     if restored.is_some() && before.cluster.is_empty() && hosted.status.helm.is_none() && choice.external.is_none() {
         // A host in that region clears this again.
         hosted.status.placement.displaced_from = hosted.spec.settings.region.clone().unwrap_or_default();

@@ -81,6 +81,10 @@ pub fn runtime_problem(
             "its helm runtime has real nodes, but simulated ones were requested",
             "remove spec.simulatedNodes",
         )),
+        (None, Runtime::Helm) if rules.standby => Some((
+            "its helm runtime cannot have a standby",
+            "enable private nodes, or set spec.standby to false",
+        )),
         (None, Runtime::Helm) => {
             let has_quota =
                 !project.spec.quotas.compute_limits().names().is_empty() || !config.resource_quota.is_empty();

@@ -78,7 +78,7 @@ impl<'a> Subject<'a> {
 
     /// Returns the epoch that a move will announce, or has announced.
     pub(super) fn next_epoch(&self) -> u64 {
-        let mut epochs = self.store.object.spec.epochs;
+        let mut epochs = self.store.object.spec.epochs.clone();
         epochs.announce()
     }
 

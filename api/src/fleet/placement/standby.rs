@@ -1,0 +1,131 @@
+//! The choice of the host for a standby API server (docs/design/failover.md#standbys).
+
+use super::{Candidate, PlacementError, PlacementRequest, Rules, choose};
+use crate::fleet::intent::Runtime;
+
+/// The host that runs the controllers of a tenant cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct PrimaryHost<'a> {
+    /// Its connected cluster.
+    pub cluster: &'a str,
+    /// Region of that cluster.
+    pub region: &'a str,
+    /// Runtime that the tenant cluster has there.
+    pub runtime: Runtime,
+}
+
+/// Returns the best host for a standby: one in another region, or any other if `rules` allow only one region.
+///
+/// `rules` must be [confined](Rules::confined). `candidates` must describe a tenant cluster whose `status.runtime` is
+/// that of `primary`, so that a host with only the `helm` runtime does not fit.
+///
+/// # Errors
+///
+/// Returns the reason why no host fits, with the remedy.
+pub fn choose_standby(
+    primary: PrimaryHost<'_>,
+    rules: &Rules,
+    candidates: &[Candidate],
+) -> Result<Candidate, PlacementError> {
+    if primary.runtime == Runtime::Helm {
+        let message = "a vCluster cannot have a standby, because its pods belong to its host; set spec.standby to \
+                       false, or create a tenant cluster with private nodes";
+        return Err(PlacementError(message.to_owned()));
+    }
+
+    let has_one_region = rules.allowed_regions.as_ref().is_some_and(|regions| regions.len() == 1);
+    let mut others = candidates.to_vec();
+    others.retain(|other| other.cluster != primary.cluster && (has_one_region || other.region != primary.region));
+
+    let needed = if has_one_region {
+        format!(
+            "a standby needs a second connected cluster in region {}",
+            primary.region
+        )
+    } else {
+        format!("a standby needs a connected cluster outside region {}", primary.region)
+    };
+    if others.is_empty() {
+        let message = format!("{needed}, and there is none; connect one, or set spec.standby to false");
+        return Err(PlacementError(message));
+    }
+
+    match choose(&PlacementRequest::default(), &others) {
+        Ok(best) => Ok(best.clone()),
+        Err(error) => Err(PlacementError(format!(
+            "{needed}, and {error}; make one fit, or set spec.standby to false"
+        ))),
+    }
+}
+
+/// Checks that a standby is possible, for admission. The arguments are those of [`choose_standby`]. A host that is
+/// offline or drained counts, so that an outage does not reject requests.
+///
+/// # Errors
+///
+/// Returns the reason why no host fits, with the remedy.
+pub fn check_standby(primary: PrimaryHost<'_>, rules: &Rules, candidates: &[Candidate]) -> Result<(), PlacementError> {
+    let mut recovered = candidates.to_vec();
+    for candidate in &mut recovered {
+        candidate.online = true;
+        candidate.draining = false;
+    }
+    choose_standby(primary, rules, &recovered).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::candidate;
+    use super::*;
+
+    const PRIMARY: PrimaryHost<'static> = PrimaryHost {
+        cluster: "eu",
+        region: "eu",
+        runtime: Runtime::Process,
+    };
+
+    #[test]
+    fn standby_is_in_another_region_unless_only_one_is_allowed() {
+        for (hosts, allowed, expected) in [
+            ("eu eu-b us", None, "on us"),
+            ("eu eu-b", None, "outside region eu, and there is none"),
+            ("eu eu-b us", Some("eu"), "on eu-b"),
+            ("eu", Some("eu"), "second connected cluster in region eu"),
+            ("eu us", Some("eu"), "us: its region is not allowed"),
+        ] {
+            let rules = Rules {
+                allowed_regions: allowed.map(|region| vec![region.to_owned()]),
+                ..Rules::default()
+            };
+            let candidates = Vec::from_iter(hosts.split(' ').map(|name| Candidate {
+                region: name.replace("-b", ""),
+                region_allowed: rules.allows_region(&name.replace("-b", "")),
+                ..candidate(name, 0)
+            }));
+
+            let chosen = choose_standby(PRIMARY, &rules, &candidates);
+            let text = chosen.map_or_else(|error| error.0, |host| format!("on {}", host.cluster));
+            assert!(text.contains(expected), "{hosts} {allowed:?}: {text}");
+        }
+    }
+
+    #[test]
+    fn admission_ignores_an_outage_but_not_a_full_host_or_a_vcluster() {
+        let rules = Rules::default();
+        let offline = [Candidate {
+            online: false,
+            ..candidate("us", 0)
+        }];
+        assert!(choose_standby(PRIMARY, &rules, &offline).is_err());
+        assert_eq!(check_standby(PRIMARY, &rules, &offline), Ok(()));
+
+        let full = check_standby(PRIMARY, &rules, &[candidate("us", 100)]);
+        assert!(full.unwrap_err().0.contains("us: it is full"));
+
+        let vcluster = PrimaryHost {
+            runtime: Runtime::Helm,
+            ..PRIMARY
+        };
+        assert!(check_standby(vcluster, &rules, &offline).is_err());
+    }
+}
