@@ -13,7 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_base::rng::SharedRng;
 use hanse_base::supervisor::{Supervisor, TaskKind};
-use hanse_meta::StoreLimits;
+use hanse_meta::{HostFence, StoreLimits};
 use hanse_state::engine::LogWriter;
 use hanse_state::mvcc::limits::limits_command;
 use hanse_state::mvcc::{Machine, check_audited, check_range, check_txn, is_read_only, is_serializable, may_grow};
@@ -380,11 +380,9 @@ impl Store for ReplicatedStore {
         self.machine().watch(access, req)
     }
 
-    async fn set_fence(&self, tenant: &str, epoch: u64) -> Result<(), StoreError> {
+    async fn set_fence(&self, tenant: &str, fence: HostFence) -> Result<(), StoreError> {
         let space = KeySpace::Tenant(tenant.to_owned());
-        self.write(&space, None, Op::SetFence(command::SetFence { epoch }))
-            .await
-            .map(|_| ())
+        self.write(&space, None, Op::SetFence(fence.into())).await.map(|_| ())
     }
 
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError> {

@@ -26,8 +26,10 @@ pub enum StoreError {
         /// Current revision.
         current: i64,
     },
-    /// The caller's host epoch was superseded by another host, or the key space was dropped.
-    #[error("host epoch {epoch} of tenant store {tenant:?} is fenced by epoch {fence}; this host must stop the tenant")]
+    /// The caller's host epoch was superseded or revoked, or the key space was dropped.
+    #[error(
+        "host epoch {epoch} of tenant store {tenant:?} is fenced (the fence is at {fence}); this host must stop it"
+    )]
     Fenced {
         /// Tenant ID.
         tenant: String,

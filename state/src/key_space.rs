@@ -8,7 +8,7 @@ use hanse_meta::StoreLimits;
 pub struct Access {
     /// Key space.
     pub space: KeySpace,
-    /// Host epoch of a tenant's control plane. The store rejects requests with an epoch below the tenant's fence.
+    /// Host epoch of a tenant's control plane. The store rejects requests that the tenant's fence does not admit.
     pub epoch: Option<u64>,
 }
 

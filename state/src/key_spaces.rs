@@ -10,7 +10,7 @@ use crate::pb::command::{
 use crate::store::{Access, GroupId, Store, Watch, WatchRequest};
 use async_trait::async_trait;
 use hanse_base::simulation::run_blocking;
-use hanse_meta::StoreLimits;
+use hanse_meta::{HostFence, StoreLimits};
 use std::sync::Arc;
 
 /// The calls that name a tenant's key space. They fail like those of [`Store`], and with [`StoreError::NotOwner`] if
@@ -24,7 +24,7 @@ pub trait KeySpaces: Send + Sync + 'static {
     /// See [`Store::watch`].
     async fn watch(&self, access: &Access, req: WatchRequest) -> Result<Watch, StoreError>;
     /// See [`Store::set_fence`].
-    async fn set_fence(&self, tenant: &str, epoch: u64) -> Result<(), StoreError>;
+    async fn set_fence(&self, tenant: &str, fence: HostFence) -> Result<(), StoreError>;
     /// See [`Store::set_limits`].
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError>;
     /// See [`Store::restore`].
@@ -109,8 +109,8 @@ impl KeySpaces for LocalKeySpaces {
         self.store(access.space.tenant())?.watch(access, req).await
     }
 
-    async fn set_fence(&self, tenant: &str, epoch: u64) -> Result<(), StoreError> {
-        self.store(tenant)?.set_fence(tenant, epoch).await
+    async fn set_fence(&self, tenant: &str, fence: HostFence) -> Result<(), StoreError> {
+        self.store(tenant)?.set_fence(tenant, fence).await
     }
 
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError> {

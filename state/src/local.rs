@@ -21,7 +21,7 @@ use hanse_base::clock::SharedClock;
 use hanse_base::rng::SharedRng;
 use hanse_base::shutdown::{Phase, Shutdown};
 use hanse_base::supervisor::{Supervisor, TaskKind};
-use hanse_meta::StoreLimits;
+use hanse_meta::{HostFence, StoreLimits};
 use hanse_telemetry::metrics::{MetricFamily, gauge_value};
 use std::sync::Arc;
 use std::time::Duration;
@@ -429,8 +429,8 @@ impl Store for LocalStore {
         self.machine.watch(access, req)
     }
 
-    async fn set_fence(&self, tenant: &str, epoch: u64) -> Result<(), StoreError> {
-        self.propose(&Access::tenant(tenant), Op::SetFence(command::SetFence { epoch }))
+    async fn set_fence(&self, tenant: &str, fence: HostFence) -> Result<(), StoreError> {
+        self.propose(&Access::tenant(tenant), Op::SetFence(fence.into()))
             .await
             .map(|_| ())
     }

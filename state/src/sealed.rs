@@ -13,8 +13,8 @@ use async_trait::async_trait;
 use futures::Stream;
 use hanse_base::rng::SharedRng;
 use hanse_crypto::seal::Sealer;
-use hanse_meta::StoreLimits;
 use hanse_meta::kinds::KindName;
+use hanse_meta::{HostFence, StoreLimits};
 use hanse_telemetry::metrics::MetricFamily;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -202,8 +202,8 @@ impl Store for SealedStore {
         self.inner.leases(access).await
     }
 
-    async fn set_fence(&self, tenant: &str, epoch: u64) -> Result<(), StoreError> {
-        self.inner.set_fence(tenant, epoch).await
+    async fn set_fence(&self, tenant: &str, fence: HostFence) -> Result<(), StoreError> {
+        self.inner.set_fence(tenant, fence).await
     }
 
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError> {

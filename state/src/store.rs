@@ -8,7 +8,7 @@ use crate::error::StoreError;
 use crate::mvcc::Machine;
 use crate::pb;
 use async_trait::async_trait;
-use hanse_meta::StoreLimits;
+use hanse_meta::{HostFence, StoreLimits};
 use hanse_telemetry::metrics::MetricFamily;
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,13 +132,13 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// Returns an error if the key is empty, or the key space is inaccessible or has too many watchers.
     async fn watch(&self, access: &Access, req: WatchRequest) -> Result<Watch, StoreError>;
-    /// Rejects further requests with a host epoch below `epoch`. The fence never decreases, so a lower epoch has no
-    /// effect.
+    /// Rejects further requests with a host epoch that `fence` does not admit. Neither part of the key space's fence
+    /// ever decreases, so an older one has no effect.
     ///
     /// # Errors
     ///
     /// Returns an error if the key space was dropped or the write fails.
-    async fn set_fence(&self, tenant: &str, epoch: u64) -> Result<(), StoreError>;
+    async fn set_fence(&self, tenant: &str, fence: HostFence) -> Result<(), StoreError>;
     /// Sets the storage quota and write rate limit of a tenant's key space.
     ///
     /// # Errors

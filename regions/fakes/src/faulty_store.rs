@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
-use hanse_api::fleet::StoreLimits;
+use hanse_api::fleet::{HostFence, StoreLimits};
 use hanse_base::rng::{Rng as _, SystemRng};
 use hanse_state::mvcc::Machine;
 use hanse_state::pb;
@@ -294,9 +294,9 @@ impl Store for FaultyStore {
         self.inner.set_limits(tenant, limits).await
     }
 
-    async fn set_fence(&self, tenant: &str, epoch: u64) -> Result<(), StoreError> {
+    async fn set_fence(&self, tenant: &str, fence: HostFence) -> Result<(), StoreError> {
         let _in_flight = self.enter().await?;
-        self.inner.set_fence(tenant, epoch).await
+        self.inner.set_fence(tenant, fence).await
     }
 
     async fn restore(&self, access: &Access, step: pb::command::RestoreSpace) -> Result<i64, StoreError> {

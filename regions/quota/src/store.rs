@@ -10,7 +10,7 @@ use crate::usage::{resource_of, unspecified, usage};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::access::quota::{Amounts, CountedResource, growth};
-use hanse_api::fleet::StoreLimits;
+use hanse_api::fleet::{HostFence, StoreLimits};
 use hanse_base::clock::SharedClock;
 use hanse_ledger::Refusal;
 use hanse_ledger::allowances::registry_of;
@@ -329,8 +329,8 @@ impl Store for QuotaStore {
         self.inner.watch(access, req).await
     }
 
-    async fn set_fence(&self, tenant: &str, epoch: u64) -> Result<(), StoreError> {
-        self.inner.set_fence(tenant, epoch).await
+    async fn set_fence(&self, tenant: &str, fence: HostFence) -> Result<(), StoreError> {
+        self.inner.set_fence(tenant, fence).await
     }
 
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError> {

@@ -30,7 +30,7 @@ pub async fn raise_all(objects: &Objects, tenants: &dyn KeySpaces, now: Timestam
         for mut store in objects.api_of::<TenantStore>(&kind).list().await? {
             store.spec.epochs.advance_after_loss(now);
             let group = tenants.in_group(hanse_state::GroupId(store.spec.group_id()));
-            match group.set_fence(&store.spec.tenant, store.spec.epochs.current()).await {
+            match group.set_fence(&store.spec.tenant, store.spec.epochs.fence()).await {
                 Err(StoreError::Fenced { .. }) => dropped.push(format!("{}/{}", store.key.namespace, store.key.name)),
                 // The lost majority had created the key space, or its group is regional.
                 Err(StoreError::NotOwner { .. } | StoreError::NoLeader) => {}

@@ -18,7 +18,9 @@ use hanse_api::event::Notice;
 use hanse_api::fleet::internal::StoreMigration;
 use hanse_api::fleet::store_group::{AbandonedCopy, IDS_NAME};
 use hanse_api::fleet::store_status::ABORTED;
-use hanse_api::fleet::{MigrationPhase, StoreGroup, StoreGroupIds, StoreStatus, TenantStore, TenantStoreSpec};
+use hanse_api::fleet::{
+    HostFence, MigrationPhase, StoreGroup, StoreGroupIds, StoreStatus, TenantStore, TenantStoreSpec,
+};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome};
 use hanse_state::migration::{Migration, Progress};
@@ -277,7 +279,7 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
     let before = store.spec.clone();
     let mut abandoned_copy = None;
     if matches!(advance, Advance::Made(Progress::Aborted { .. })) {
-        fence_source(ctx, step, before.epochs.current()).await?;
+        fence_source(ctx, step, before.epochs.fence()).await?;
         abandoned_copy = record_abandoned_copy(ctx, step).await?;
     }
 
@@ -302,9 +304,9 @@ async fn record(ctx: &StepCtx, step: &Step, advance: &Advance) -> Result<StepOut
 }
 
 /// Raises the fence of the source, which has missed those that were raised while it was sealed.
-async fn fence_source(ctx: &StepCtx, step: &Step, epoch: u64) -> Result<(), StepError> {
+async fn fence_source(ctx: &StepCtx, step: &Step, fence: HostFence) -> Result<(), StepError> {
     let source = ctx.tenants.in_group(GroupId(step.migration.source));
-    match source.set_fence(&step.tenant, epoch).await {
+    match source.set_fence(&step.tenant, fence).await {
         // The fence is higher already, or the key space is gone.
         Ok(()) | Err(StoreError::Fenced { .. } | StoreError::NotOwner(_)) => Ok(()),
         Err(error) => Err(StepError::TenantStore(error)),

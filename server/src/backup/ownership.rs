@@ -144,7 +144,7 @@ pub(crate) fn settle(engine: &SharedEngine, regional_data: RegionalData) -> Resu
         let mut is_missing = !local.contains(&owner);
         for group in local.iter().copied() {
             let part = if group == owner { Part::Owner } else { Part::None };
-            is_missing |= copies::assign(engine, group, &spec.tenant, part, spec.epochs.current(), spec.limits)?;
+            is_missing |= copies::assign(engine, group, &spec.tenant, part, spec.epochs.fence(), spec.limits)?;
         }
 
         if is_missing || spec.migration.is_some() || spec.group_id() != owner.0 {
@@ -188,7 +188,7 @@ fn seal_copies(
             (_, Some(copy)) if copy.group == group => Part::Source(copy.migration),
             _ => Part::None,
         };
-        copies::assign(engine, group, &spec.tenant, part, spec.epochs.current(), spec.limits)?;
+        copies::assign(engine, group, &spec.tenant, part, spec.epochs.fence(), spec.limits)?;
     }
     Ok(())
 }
@@ -202,7 +202,7 @@ pub(crate) fn settle_repaired(engine: &SharedEngine, group: GroupId) -> Result<(
             Some(migration) => Part::Source(migration.number),
             None => Part::Owner,
         };
-        if copies::assign(engine, group, &spec.tenant, part, spec.epochs.current(), spec.limits)? {
+        if copies::assign(engine, group, &spec.tenant, part, spec.epochs.fence(), spec.limits)? {
             tracing::warn!(
                 tenant = spec.tenant,
                 "a repaired group starts without the data of a tenant cluster"

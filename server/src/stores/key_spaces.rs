@@ -5,11 +5,12 @@ use super::router::{Mode, Replica, Router};
 use async_trait::async_trait;
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
-use hanse_api::fleet::StoreLimits;
+use hanse_api::fleet::{HostFence, StoreLimits};
 use hanse_state::mvcc::is_read_only;
 use hanse_state::mvcc::limits::limits_command;
 use hanse_state::pb::command::{
-    ChangeSpace, ClosedCopies, ClosedCopy, ExportPage, ExportRequest, Ownership, RestoreSpace, SetLimits, SpaceState,
+    ChangeSpace, ClosedCopies, ClosedCopy, ExportPage, ExportRequest, Ownership, RestoreSpace, SetFence, SetLimits,
+    SpaceState,
 };
 use hanse_state::pb::{self, watch_create_request::FilterType};
 use hanse_state::watch::{Watch, WatchItem, WatchRequest, WatchSource};
@@ -108,8 +109,9 @@ impl KeySpaces for RoutedKeySpaces {
         self.router.route(&read("watch", access), self.mode, attempt).await
     }
 
-    async fn set_fence(&self, tenant: &str, epoch: u64) -> Result<(), StoreError> {
-        self.call(write("fence", &Access::tenant(tenant)), epoch).await
+    async fn set_fence(&self, tenant: &str, fence: HostFence) -> Result<(), StoreError> {
+        self.call(write("fence", &Access::tenant(tenant)), SetFence::from(fence))
+            .await
     }
 
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError> {
@@ -182,7 +184,10 @@ async fn execute(store: Arc<dyn Store>, head: &Head, request: Bytes, is_relayed:
             spaces.range(access, range).await?.encode_to_vec()
         }
         "txn" => spaces.txn(access, decode(request)?).await?.encode_to_vec(),
-        "fence" => spaces.set_fence(tenant, decode(request)?).await?.encode_to_vec(),
+        "fence" => {
+            let set: SetFence = decode(request)?;
+            spaces.set_fence(tenant, set.into()).await?.encode_to_vec()
+        }
         "limits" => {
             let set: SetLimits = decode(request)?;
             let limits = StoreLimits {

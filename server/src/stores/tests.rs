@@ -3,7 +3,7 @@
 use super::*;
 use futures::future::try_join_all;
 use futures::{StreamExt as _, stream};
-use hanse_api::fleet::StoreLimits;
+use hanse_api::fleet::{HostFence, StoreLimits};
 use hanse_api::kinds::{KindName, RETAINED_STORES, STORE_GROUPS, TENANT_STORES};
 use hanse_base::clock::SystemClock;
 use hanse_base::clock::testing::PauseFreeClock;
@@ -173,7 +173,7 @@ async fn calls_and_watches_follow_a_key_space_to_another_server() {
 
     assert_eq!(spaces.describe("t").await.unwrap().live_keys, 1);
     assert_history(&**spaces, [before, after]).await;
-    spaces.set_fence("t", 2).await.unwrap();
+    spaces.set_fence("t", HostFence::at(2)).await.unwrap();
     assert_eq!(write().await.unwrap_err().code(), Code::PermissionDenied);
 }
 

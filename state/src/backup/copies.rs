@@ -13,7 +13,7 @@ use crate::mvcc::space::DROPPED_FENCE;
 use crate::mvcc::stage::after_restore;
 use crate::pb::KeyValue;
 use crate::pb::command::{Owner, Ownership};
-use hanse_meta::{StoreLimits, Timestamp};
+use hanse_meta::{HostFence, StoreLimits, Timestamp};
 use std::collections::BTreeMap;
 
 /// A complete copy of a key space. A newer copy compares greater.
@@ -47,7 +47,7 @@ pub enum Part {
 /// Returns true if `group` has all data of the key space with `record`, or knows that it was deleted.
 pub(super) fn is_complete(view: &dyn Reader, group: GroupId, record: &SpaceRecord) -> Result<bool, BackupError> {
     Ok(match record.owner.ownership() {
-        _ if record.fence == DROPPED_FENCE => true,
+        _ if record.fence.epoch == DROPPED_FENCE => true,
         Ownership::Active | Ownership::Sealed => true,
         Ownership::Absent => !ownership::is_required(group, view)?,
         Ownership::Importing | Ownership::Moved => false,
@@ -74,7 +74,7 @@ pub fn newest(view: &dyn Reader, groups: &[GroupId]) -> Result<BTreeMap<String, 
                 .current()
                 .is_some();
             let copy = SpaceCopy {
-                is_live: record.fence != DROPPED_FENCE,
+                is_live: record.fence.epoch != DROPPED_FENCE,
                 has_data: !is_lost(&record) && (has_rows || record.owner.number > 0),
                 migration: record.owner.number,
                 is_settled: record.owner.floor.is_none(),
@@ -139,7 +139,7 @@ pub fn assign(
     group: GroupId,
     tenant: &str,
     part: Part,
-    fence: u64,
+    fence: HostFence,
     limits: StoreLimits,
 ) -> Result<bool, BackupError> {
     let name = KeySpace::from_tenant(tenant)?;
@@ -151,7 +151,7 @@ pub fn assign(
     let keeps_data = part != Part::None && is_complete(view, group, &record)?;
     let revision = group_head(view, group)?.revision;
     record.owner = match (part, before) {
-        _ if record.fence == DROPPED_FENCE => return Ok(false),
+        _ if record.fence.epoch == DROPPED_FENCE => return Ok(false),
         (Part::None, Ownership::Absent | Ownership::Moved) => return Ok(false),
         // With a lower number, the replica has missed the return of the key space, and has not released it since.
         (Part::Source(migration), Ownership::Moved) if number >= migration => return Ok(false),
@@ -174,7 +174,7 @@ pub fn assign(
         record.restore = (part != Part::None).then(|| RestoreState::in_progress(AWAITING_RESTORE, 0, revision));
     }
 
-    record.fence = record.fence.max(fence);
+    record.fence = record.fence.raised_to(fence);
     record.limits = limits;
     batch.put(Cf::Meta, keys::space_meta_key(group, &name), record.encode());
     engine.write(batch, false)?;

@@ -16,7 +16,7 @@ use crate::pb::backup::{Group, Rows, Space};
 use crate::pb::command::{Owner, Ownership};
 use crate::store::Access;
 use bytes::Bytes;
-use hanse_meta::StoreLimits;
+use hanse_meta::{HostFence, StoreLimits};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::sync::Arc;
@@ -127,7 +127,10 @@ fn write_space(group: &Group, name: &KeySpace, header: &Space, compact_revision:
 
     let record = SpaceRecord {
         compact_revision,
-        fence: header.fence,
+        fence: HostFence {
+            epoch: header.fence,
+            revoked_through: header.revoked_through,
+        },
         owner,
         // Alarms refer to members that no longer exist.
         alarms: BTreeSet::new(),

@@ -132,7 +132,8 @@ fn write_space(
     let in_progress = record.restore.filter(|restore| !restore.is_done());
     let header = SpaceHead {
         tenant: name.tenant().to_owned(),
-        fence: record.fence,
+        fence: record.fence.epoch,
+        revoked_through: record.fence.revoked_through,
         limit_bytes: record.limits.bytes,
         limit_keys: record.limits.keys,
         limit_writes_per_second: record.limits.writes_per_second,

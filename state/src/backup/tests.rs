@@ -103,7 +103,15 @@ fn populated_engine() -> SharedEngine {
         change(vec![delete("k\x00005"), put("two", b"in one", 0)]),
     );
     run(&tenants, 401, &a, Op::Compact(Compact { revision: 100 }));
-    run(&tenants, 402, &a, Op::SetFence(SetFence { epoch: 3 }));
+    run(
+        &tenants,
+        402,
+        &a,
+        Op::SetFence(SetFence {
+            epoch: 3,
+            revoked_through: 4,
+        }),
+    );
     run(&tenants, 403, &b, change(vec![put("k", b"v", 0)]));
     run(&tenants, 403, &b, Op::SetLevel(SetLevel { level: MAX_LEVEL }));
     run(&tenants, 403, &b, Op::SetLimits(limits_command(LIMITS)));
@@ -177,7 +185,7 @@ async fn restored_store_has_same_contents_at_higher_revision_without_history() {
     // Limits, fences and dropped key spaces are preserved.
     assert_eq!(after.limits(&access(&tenant("b"))), Ok(LIMITS));
     assert_eq!(after.level(), MAX_LEVEL);
-    for (space, epoch) in [("a", 2), ("gone", 99)] {
+    for (space, epoch) in [("a", 2), ("a", 4), ("gone", 99)] {
         let access = access(&tenant(space)).with_epoch(epoch);
         let request = RangeRequest {
             key: Bytes::from_static(b"k"),

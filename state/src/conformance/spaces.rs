@@ -6,7 +6,7 @@ use crate::pb;
 use crate::pb::command::restore_space::Action;
 use crate::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use crate::store::{Access, WatchItem};
-use hanse_meta::StoreLimits;
+use hanse_meta::{HostFence, StoreLimits};
 
 pub(super) async fn spaces_are_isolated(a: &Tenant, b: &Tenant) {
     let mut events = b.watch(watch_from("\0", 0)).await;
@@ -56,7 +56,9 @@ pub(super) async fn fence(t: &Tenant) {
     };
 
     assert!(write(1).await.is_ok());
-    with_timeout("fence", t.store.set_fence(&id, 3)).await.unwrap();
+    with_timeout("fence", t.store.set_fence(&id, HostFence::at(3)))
+        .await
+        .unwrap();
     assert_eq!(
         write(2).await,
         Err(StoreError::Fenced {
@@ -67,7 +69,9 @@ pub(super) async fn fence(t: &Tenant) {
     );
     assert!(write(3).await.is_ok());
 
-    with_timeout("fence", t.store.set_fence(&id, 2)).await.unwrap();
+    with_timeout("fence", t.store.set_fence(&id, HostFence::at(2)))
+        .await
+        .unwrap();
     assert!(write(2).await.is_err(), "a fence only grows");
 
     let stale = t.access.clone().with_epoch(2);
@@ -88,6 +92,18 @@ pub(super) async fn fence(t: &Tenant) {
         "3",
         "the control plane itself has no epoch"
     );
+
+    // The standby of epoch 4 is fenced alone, and a later one may write beside the host of epoch 3.
+    assert!(write(4).await.is_ok());
+    let without_standby = HostFence {
+        epoch: 3,
+        revoked_through: 4,
+    };
+    for fence in [without_standby, HostFence::at(3)] {
+        with_timeout("fence", t.store.set_fence(&id, fence)).await.unwrap();
+        assert!(matches!(write(4).await, Err(StoreError::Fenced { .. })), "{fence:?}");
+        assert!(write(3).await.is_ok() && write(5).await.is_ok(), "{fence:?}");
+    }
 }
 
 pub(super) async fn dropped(t: &Tenant) {

@@ -119,7 +119,8 @@ impl Shared {
             owner: Some(owner),
             revision: self.revision(),
             compact_revision: record.compact_revision,
-            fence: record.fence,
+            fence: record.fence.epoch,
+            revoked_through: record.fence.revoked_through,
             limits: Some(limits_command(record.limits)),
             alarms: record.alarms.into_iter().map(raise).collect(),
             bytes: usage.bytes,
@@ -170,7 +171,7 @@ impl Machine {
     pub(crate) fn closed_copies(&self) -> Vec<ClosedCopy> {
         let mut copies = Vec::new();
         for space in self.shared.all_spaces() {
-            let is_dropped = space.fence() == DROPPED_FENCE;
+            let is_dropped = space.fence().epoch == DROPPED_FENCE;
             let owner = space.owner.lock();
             if !is_dropped && matches!(owner.ownership(), Ownership::Importing | Ownership::Sealed) {
                 copies.push(ClosedCopy {

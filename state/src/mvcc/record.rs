@@ -8,7 +8,7 @@ use crate::mvcc::index::Version;
 use crate::pb;
 use crate::pb::command::Owner;
 use bytes::Bytes;
-use hanse_meta::StoreLimits;
+use hanse_meta::{HostFence, StoreLimits};
 use prost::Message;
 use std::collections::BTreeSet;
 
@@ -285,7 +285,7 @@ impl RestoreState {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SpaceRecord {
     pub(crate) compact_revision: i64,
-    pub(crate) fence: u64,
+    pub(crate) fence: HostFence,
     pub(crate) alarms: BTreeSet<Alarm>,
     pub(crate) limits: StoreLimits,
     /// Bytes that a lowered limit has left above it. The reserve begins after them.
@@ -299,7 +299,8 @@ impl SpaceRecord {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let fixed = [
             self.compact_revision,
-            self.fence.cast_signed(),
+            self.fence.epoch.cast_signed(),
+            self.fence.revoked_through.cast_signed(),
             self.limits.bytes.cast_signed(),
             self.limits.keys.cast_signed(),
             i64::from(self.limits.writes_per_second),
@@ -323,7 +324,10 @@ impl SpaceRecord {
     pub(crate) fn decode(raw: &[u8]) -> Result<Self, StoreError> {
         let mut fields = FieldReader::new("space", raw)?;
         let compact_revision = fields.read_i64()?;
-        let fence = fields.read_i64()?.cast_unsigned();
+        let fence = HostFence {
+            epoch: fields.read_i64()?.cast_unsigned(),
+            revoked_through: fields.read_i64()?.cast_unsigned(),
+        };
         let limits = StoreLimits {
             bytes: fields.read_i64()?.cast_unsigned(),
             keys: fields.read_i64()?.cast_unsigned(),
@@ -386,12 +390,13 @@ mod tests {
 
         #[test]
         fn space_record_round_trips(
-            compact_revision: i64, fence: u64, alarms: BTreeSet<(u64, i32)>, limits: (u64, u64, u32),
+            compact_revision: i64, fence: (u64, u64), alarms: BTreeSet<(u64, i32)>, limits: (u64, u64, u32),
             restore: Option<(i64, i64, i64, bool)>, floor: Option<i64>, excess_bytes: Option<u64>,
         ) {
             let restore = restore.map(|(id, step, revision, done)| RestoreState::from_fields([id, step, revision, i64::from(done)]));
             let limits = StoreLimits { bytes: limits.0, keys: limits.1, writes_per_second: limits.2 };
             let alarms = alarms.into_iter().map(|(member, kind)| Alarm { member, kind }).collect();
+            let fence = HostFence { epoch: fence.0, revoked_through: fence.1 };
             let owner = Owner { floor, ..Owner::default() };
             let excess_bytes = excess_bytes.unwrap_or(0);
             let original = SpaceRecord { compact_revision, fence, alarms, limits, excess_bytes, restore, owner };

@@ -1,6 +1,7 @@
 //! Runs the conformance suites against every engine, and tests restarts of a `LocalStore`.
 
 use crate::support::{Fixture, put, range};
+use hanse_meta::HostFence;
 use hanse_state::conformance::{registry_suite, store_suite};
 use hanse_state::engine::conformance::engine_suite;
 use hanse_state::engine::{MemoryEngine, RocksEngine, RocksOptions, SharedEngine};
@@ -60,7 +61,11 @@ async fn restart_preserves_compact_revision_fences_leases_and_history() {
     let second = put(&store, &access, "a", "2").await;
     let third = put(&store, &access, "a", "3").await;
     store.compact(&access, second).await.unwrap();
-    store.set_fence("t", 5).await.unwrap();
+    let fence = HostFence {
+        epoch: 5,
+        revoked_through: 6,
+    };
+    store.set_fence("t", fence).await.unwrap();
     store.lease_grant(&access, 42, 600).await.unwrap();
     let deadline = store.machine().next_deadline();
     store.drop_space("gone").await.unwrap();
@@ -70,11 +75,13 @@ async fn restart_preserves_compact_revision_fences_leases_and_history() {
     let fixture = Fixture::rocks(dir.path());
     let store = fixture.store.clone();
     assert_eq!(store.revision(), third);
-    let stale = access.clone().with_epoch(4);
-    assert!(matches!(
-        store.range(&stale, range("a")).await,
-        Err(StoreError::Fenced { fence: 5, .. })
-    ));
+    for epoch in [4, 6] {
+        let stale = access.clone().with_epoch(epoch);
+        assert!(matches!(
+            store.range(&stale, range("a")).await,
+            Err(StoreError::Fenced { fence: 5, .. })
+        ));
+    }
     assert!(matches!(
         store.range(&Access::tenant("gone"), range("a")).await,
         Err(StoreError::Fenced { .. })

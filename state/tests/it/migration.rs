@@ -4,7 +4,7 @@ use crate::support::commands::{delete_op, put_op};
 use crate::support::{Fixture, put, range};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use hanse_meta::StoreLimits;
+use hanse_meta::{HostFence, StoreLimits};
 use hanse_state::backup::copies::{self, Part};
 use hanse_state::engine::{Cf, MemoryEngine, WriteBatch};
 use hanse_state::key_spaces::require_ownership;
@@ -239,7 +239,7 @@ async fn group_adopts_used_key_spaces_and_serves_no_others() {
     put(&group.store, &Access::tenant("old"), "k", "w").await;
     let not_owner = Some(StoreError::NotOwner("t".to_owned()));
     assert_eq!(group.store.range(&tenant(), range("k")).await.err(), not_owner);
-    assert_eq!(group.store.set_fence("t", 1).await.err(), not_owner);
+    assert_eq!(group.store.set_fence("t", HostFence::at(1)).await.err(), not_owner);
     group.store.drop_space("t").await.unwrap();
     let revived = spaces(&group).create("t", 1, LIMITS).await;
     assert!(matches!(revived, Err(StoreError::Fenced { .. })));
@@ -259,6 +259,11 @@ async fn watch_ends_at_the_seal_and_resumes_in_a_target_that_had_an_orphan() {
     let revision = put(&source.store, &tenant(), "k", "v").await;
     let mut idle = source.store.watch(&tenant(), from(0)).await.unwrap();
     source.store.set_alarm(&tenant(), 1, 1, true).await.unwrap();
+    let fence = HostFence {
+        epoch: 3,
+        revoked_through: 4,
+    };
+    source.store.set_fence("t", fence).await.unwrap();
     for action in [Action::Pin(Step {}), Action::Seal(Step {})].map(Some) {
         source
             .store
@@ -285,6 +290,7 @@ async fn watch_ends_at_the_seal_and_resumes_in_a_target_that_had_an_orphan() {
     assert!(matches!(item, Some(WatchItem::Events { revision: at, .. }) if at == revision));
     let state = target.store.machine().describe("t").unwrap();
     assert_eq!((state.fence, state.store_limits(), state.alarms.len()), (3, LIMITS, 1));
+    assert_eq!(state.revoked_through, 4);
     let revived = spaces(&source).create("t", 1, LIMITS).await;
     assert!(matches!(revived, Err(StoreError::NotOwner(_))));
 }
@@ -351,7 +357,7 @@ async fn repair(group: Fixture, part: Part) -> Fixture {
     let id = group.store.machine().group();
     let engine = group.writer.engine().clone();
     group.stop().await;
-    copies::assign(&engine, id, "t", part, 3, LIMITS).unwrap();
+    copies::assign(&engine, id, "t", part, HostFence::at(3), LIMITS).unwrap();
     Fixture::for_group(id, engine)
 }
 

@@ -326,7 +326,7 @@ async fn space_stays_closed_during_restore_and_across_restart() {
 async fn fenced_restore_cannot_close_the_key_space() {
     let env = TestEnv::new();
     let stale = Access::tenant("t").with_epoch(1);
-    env.store().set_fence("t", 2).await.unwrap();
+    env.store().set_fence("t", hanse_meta::HostFence::at(2)).await.unwrap();
     let result = env.store().restore(&stale, begin(1)).await;
     assert!(matches!(result, Err(StoreError::Fenced { .. })), "{result:?}");
     put(env.store(), &Access::tenant("t"), "a", "open").await;

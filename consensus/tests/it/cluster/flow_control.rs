@@ -217,7 +217,7 @@ async fn fence_bypasses_flow_control() {
         .count();
     // Two writes are in flight and one is queued. Some may have completed in the meantime.
     assert!((1..=7).contains(&rejected), "{rejected}  rejected");
-    store.set_fence("noisy", 2).await.unwrap();
+    store.set_fence("noisy", hanse_meta::HostFence::at(2)).await.unwrap();
     drop(writes);
     // A cancelled write leaves the queue when it reaches the front.
     eventually("an empty queue", async || {

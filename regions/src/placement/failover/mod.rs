@@ -29,7 +29,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use hanse_api::event::Notice;
 use hanse_api::fleet::placement_status::MAX_HOST_CHANGES;
-use hanse_api::fleet::{HostChange, HostChangeReason, TenantStore};
+use hanse_api::fleet::{HostChange, HostChangeReason, HostFence, TenantStore};
 use hanse_api::kinds::{CLUSTERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::Condition;
 use hanse_api::name::project_namespace;
@@ -211,7 +211,7 @@ async fn fence(ctx: &StepCtx, step: &Step, cached: &CachedObject<TenantStore>) -
         expected = commit.revision;
     }
 
-    let fenced = ctx.tenants.set_fence(&store.spec.tenant, epoch).await;
+    let fenced = ctx.tenants.set_fence(&store.spec.tenant, HostFence::at(epoch)).await;
     fenced.map_err(StepError::TenantStore)?;
 
     let cluster = &step.tenant.status.placement.cluster;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use hanse_api::access::limits::CLUSTER_TENANTS;
-use hanse_api::fleet::HostChangeReason;
 use hanse_api::fleet::intent::TenantReport;
 use hanse_api::fleet::placement_status::STARTUP_QUEUE_MESSAGE;
+use hanse_api::fleet::{HostChangeReason, HostFence};
 use hanse_api::kinds::{CLUSTERS, EVENTS, PLACEMENT_POLICIES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::loss::Loss;
 use hanse_api::tenants::{Phase, VciStatus, sleep};
@@ -425,7 +425,7 @@ async fn drain_moves_tenants_and_keeps_new_ones_away() {
 #[tokio::test]
 async fn abandoned_move_gives_the_new_epoch_to_the_same_host() {
     let (sim, uid) = tenant_in("us").await;
-    sim.tenant_store().set_fence(&uid, 2).await.unwrap();
+    sim.tenant_store().set_fence(&uid, HostFence::at(2)).await.unwrap();
     sim.edit(tenant_ref("demo").key(TENANT_STORES), |store| {
         store["spec"]["announcedEpoch"] = 2.into();
     })

@@ -177,7 +177,7 @@ async fn advance(ctx: &StepCtx, store: &mut TenantStoreSpec) -> Result<(), StepE
 
 /// Rewrites the next batch of Secrets, and ends the phase after the last one.
 async fn rewrite_batch(ctx: &StepCtx, store: &mut TenantStoreSpec) -> Result<(), StepError> {
-    let fenced = ctx.tenants.set_fence(&store.tenant, store.epochs.current()).await;
+    let fenced = ctx.tenants.set_fence(&store.tenant, store.epochs.fence()).await;
     fenced.map_err(StepError::TenantStore)?;
 
     let pki = tenant_pki::open(&ctx.sealer, &store.tenant, &store.sealed_pki)?;

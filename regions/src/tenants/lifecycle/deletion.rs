@@ -211,7 +211,7 @@ async fn retire(
     spec.force_deletion = false;
     // A removed host may still be running. The fence rejects its late writes.
     let group = ctx.tenants.in_group(hanse_state::GroupId(spec.group_id()));
-    match group.set_fence(&spec.tenant, spec.epochs.current()).await {
+    match group.set_fence(&spec.tenant, spec.epochs.fence()).await {
         // The key space may be dropped or missing, for example in a restored backup.
         Ok(()) | Err(StoreError::Fenced { .. } | StoreError::NotOwner { .. }) => {}
         Err(error) => return Err(StepError::TenantStore(error)),

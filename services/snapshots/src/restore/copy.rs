@@ -5,7 +5,7 @@ use super::external::detach;
 use super::rules::{MACHINE_PREFIXES, Mode, Treatment, treatment};
 use bytes::Bytes;
 use futures::StreamExt as _;
-use hanse_api::fleet::TenantStoreSpec;
+use hanse_api::fleet::{HostFence, TenantStoreSpec};
 use hanse_base::clock::SharedClock;
 use hanse_base::rng::SharedRng;
 use hanse_base::simulation::{block_on, spawn_blocking};
@@ -80,7 +80,9 @@ impl<'a> Writer<'a> {
     /// Fences the epochs before that of `target`, and empties its key space.
     async fn begin(ctx: &'a CopyCtx, target: &Access) -> Result<Self, StoreError> {
         let epoch = target.epoch.unwrap_or_default();
-        ctx.tenants.set_fence(target.space.tenant(), epoch).await?;
+        ctx.tenants
+            .set_fence(target.space.tenant(), HostFence::at(epoch))
+            .await?;
 
         let mut id = [0; 8];
         ctx.rng.fill(&mut id);

@@ -8,7 +8,7 @@ use super::copy::{self, CopyCtx, Origin, Progress};
 use super::rules::Mode;
 use super::{COMPLETE_FENCE, Failure, POLL_INTERVAL, failure_notice, staging_id};
 use futures::StreamExt as _;
-use hanse_api::fleet::{StoreLimits, TenantStore, TenantStoreSpec};
+use hanse_api::fleet::{HostFence, StoreLimits, TenantStore, TenantStoreSpec};
 use hanse_api::services::restore::{RestorePhase, RestoreStatus};
 use hanse_api::services::snapshot_rules::unsupported_reason;
 use hanse_api::status::{Reason, Status};
@@ -74,7 +74,7 @@ impl Importer {
         }
 
         // Even if this returns an error, the restore may go on. From here, only the controller drops the key space.
-        if let Err(error) = ctx.tenants.set_fence(&staging, COMPLETE_FENCE).await {
+        if let Err(error) = ctx.tenants.set_fence(&staging, HostFence::at(COMPLETE_FENCE)).await {
             Box::pin(self.require_active(key, &restore)).await?;
             return Err(error.into());
         }

@@ -8,7 +8,7 @@ use crate::checks::{self, Depth};
 use bytes::Bytes;
 use hanse_api::Reason;
 use hanse_api::fleet::internal::StagingSpace;
-use hanse_api::fleet::{StoreLimits, TenantStore};
+use hanse_api::fleet::{HostFence, StoreLimits, TenantStore};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::services::restore::{RESTORED_KEY, RestorePhase, RestoreStatus};
 use hanse_api::services::snapshot::{Snapshot, SnapshotPhase, SnapshotTrigger};
@@ -268,7 +268,7 @@ impl Job<'_> {
         };
 
         let id = staging_id(&self.restore);
-        self.ctx.tenants.set_fence(&id, COMPLETE_FENCE).await?;
+        self.ctx.tenants.set_fence(&id, HostFence::at(COMPLETE_FENCE)).await?;
 
         store.spec.staging = Some(StagingSpace { id, committed: true });
         ops.push(store.update()?);
@@ -295,7 +295,8 @@ impl Job<'_> {
         let epoch = store.spec.epochs.current();
         if is_copied {
             // Until this fence, an earlier attempt can still close the key space.
-            self.ctx.tenants.set_fence(self.target.space.tenant(), epoch).await?;
+            let fence = store.spec.epochs.fence();
+            self.ctx.tenants.set_fence(self.target.space.tenant(), fence).await?;
             if !Box::pin(self.is_copied()).await? {
                 return Err(self.conflict().into());
             }

@@ -107,7 +107,7 @@ async fn open_streams_of_a_former_host_do_not_deliver_the_writes_of_the_next() {
     let mut leaders = election.observe(request).await.unwrap().into_inner();
     leaders.next().await.unwrap().unwrap();
 
-    let fenced = hanse_state::Store::set_fence(fixture.store.as_ref(), "api", 2);
+    let fenced = hanse_state::Store::set_fence(fixture.store.as_ref(), "api", hanse_meta::HostFence::at(2));
     fenced.await.unwrap();
     kv.put(put("secrets/a", "new")).await.unwrap();
     let errors = [

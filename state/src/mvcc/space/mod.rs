@@ -13,10 +13,10 @@ use crate::mvcc::record::{Alarm, LeaseRecord, RestoreState, SpaceRecord};
 use crate::mvcc::shares::{LiveUsage, Shares};
 use crate::mvcc::watch::budget::WatchBudget;
 use crate::mvcc::watch::dispatcher::WatchDispatcher;
-use crate::pb::command::Owner;
+use crate::pb::command::{Owner, SetFence};
 use bytes::Bytes;
 use hanse_base::fault_injection::{Bug, planted};
-use hanse_meta::StoreLimits;
+use hanse_meta::{HostFence, StoreLimits};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,11 +25,29 @@ use tokio::sync::{Semaphore, watch};
 
 /// Compact revision of a key space that has never been compacted. Same as in etcd.
 pub(crate) const NOT_COMPACTED: i64 = -1;
-/// Fence of a dropped key space. It rejects every request.
+/// Epoch of the fence of a dropped key space. It rejects every request.
 pub(crate) const DROPPED_FENCE: u64 = u64::MAX;
 
 /// Memory in bytes for the concurrent large reads of a key space. A read that needs more runs alone.
 pub(crate) const LARGE_READ_BYTES: u32 = 256 << 20;
+
+impl From<HostFence> for SetFence {
+    fn from(fence: HostFence) -> Self {
+        Self {
+            epoch: fence.epoch,
+            revoked_through: fence.revoked_through,
+        }
+    }
+}
+
+impl From<SetFence> for HostFence {
+    fn from(command: SetFence) -> Self {
+        Self {
+            epoch: command.epoch,
+            revoked_through: command.revoked_through,
+        }
+    }
+}
 
 /// A lease and the keys attached to it.
 #[derive(Clone, Debug)]
@@ -76,7 +94,7 @@ pub(crate) struct Space {
     compact_revision: AtomicI64,
     /// Compact revision including staged commands.
     staged_compact_revision: AtomicI64,
-    fence: AtomicU64,
+    fence: Mutex<HostFence>,
     pub(crate) alarms: Mutex<BTreeSet<Alarm>>,
     pub(crate) limits: Mutex<StoreLimits>,
     /// Bytes that a lowered limit has left above it, including staged commands.
@@ -120,7 +138,7 @@ impl Space {
             }),
             compact_revision: AtomicI64::new(record.compact_revision),
             staged_compact_revision: AtomicI64::new(record.compact_revision),
-            fence: AtomicU64::new(record.fence),
+            fence: Mutex::new(record.fence),
             alarms: Mutex::new(record.alarms),
             limits: Mutex::new(record.limits),
             excess_bytes: Mutex::new(record.excess_bytes),
@@ -140,7 +158,7 @@ impl Space {
     pub(crate) fn default_record() -> SpaceRecord {
         SpaceRecord {
             compact_revision: NOT_COMPACTED,
-            fence: 0,
+            fence: HostFence::default(),
             alarms: BTreeSet::new(),
             limits: StoreLimits::default(),
             excess_bytes: 0,
@@ -195,12 +213,13 @@ impl Space {
         self.staged_compact_revision.store(compact_revision, Ordering::Relaxed);
     }
 
-    pub(crate) fn fence(&self) -> u64 {
-        self.fence.load(Ordering::Acquire)
+    pub(crate) fn fence(&self) -> HostFence {
+        *self.fence.lock()
     }
 
-    pub(crate) fn raise_fence(&self, epoch: u64) {
-        self.fence.fetch_max(epoch, Ordering::AcqRel);
+    pub(crate) fn raise_fence(&self, to: HostFence) {
+        let mut fence = self.fence.lock();
+        *fence = fence.raised_to(to);
     }
 
     pub(crate) fn record(&self) -> SpaceRecord {
@@ -215,15 +234,15 @@ impl Space {
         }
     }
 
-    /// Rejects a caller whose host epoch is below the fence, and all callers if the key space was dropped.
+    /// Rejects a caller whose host epoch the fence does not admit, and all callers if the key space was dropped.
     pub(crate) fn check_epoch(&self, epoch: Option<u64>) -> Result<(), StoreError> {
         let fence = self.fence();
-        if fence == DROPPED_FENCE || epoch.is_some_and(|epoch| epoch < fence && !planted(Bug::NoFence)) {
+        if fence.epoch == DROPPED_FENCE || epoch.is_some_and(|epoch| !fence.admits(epoch) && !planted(Bug::NoFence)) {
             let tenant = self.name.tenant().to_owned();
             return Err(StoreError::Fenced {
                 tenant,
                 epoch: epoch.unwrap_or_default(),
-                fence,
+                fence: fence.epoch,
             });
         }
         Ok(())
@@ -267,7 +286,7 @@ impl Space {
         self.stage_compact_revision(loaded.staged_compact_revision());
         self.publish_compact_revision(loaded.compact_revision());
 
-        self.fence.store(loaded.fence(), Ordering::Release);
+        *self.fence.lock() = loaded.fence();
         *self.alarms.lock() = std::mem::take(&mut *loaded.alarms.lock());
         *self.limits.lock() = *loaded.limits.lock();
         *self.excess_bytes.lock() = *loaded.excess_bytes.lock();

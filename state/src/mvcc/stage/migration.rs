@@ -16,6 +16,7 @@ use crate::mvcc::{ApplyError, Shared};
 use crate::pb::command::change_space::Action;
 use crate::pb::command::{ChangeSpace, CreateSpace, Cursor, ExportPage, Owner, Ownership, SetAlarm, SpaceState};
 use bytes::Bytes;
+use hanse_meta::HostFence;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -35,7 +36,7 @@ impl Stage {
         let space = shared.tenant_space(tenant).map_err(ApplyError::Rejected)?;
         match change.action {
             Some(Action::Create(create)) => self.create(shared, &space, create)?,
-            Some(action) if space.fence() != DROPPED_FENCE => {
+            Some(action) if space.fence().epoch != DROPPED_FENCE => {
                 self.migrate(shared, &space, change.number, action)
                     .map_err(ApplyError::Rejected)?;
             }
@@ -61,7 +62,7 @@ impl Stage {
             let unused = record == Space::default_record() && space.usage().keys == 0 && space.leases.lock().is_empty();
             if unused {
                 space.dispatcher.hand_over(shared, false);
-            } else if record.owner.ownership() == Ownership::Absent && record.fence != DROPPED_FENCE {
+            } else if record.owner.ownership() == Ownership::Absent && record.fence.epoch != DROPPED_FENCE {
                 self.set_owner(shared, &space, Owner::settled(Ownership::Active, 0));
             }
         }
@@ -81,7 +82,7 @@ impl Stage {
             return Err(ApplyError::Rejected(space.not_owner()));
         }
 
-        self.set_fence(space, create.fence)?;
+        self.set_fence(space, HostFence::at(create.fence))?;
         space.set_limits(&create.limits.unwrap_or_default());
         owner.set_ownership(Ownership::Active);
         self.set_owner(shared, space, owner);
@@ -234,7 +235,10 @@ impl Stage {
             return Err(StoreError::MigrationRejected(reason.to_owned()));
         }
 
-        space.raise_fence(source.fence);
+        space.raise_fence(HostFence {
+            epoch: source.fence,
+            revoked_through: source.revoked_through,
+        });
         space.set_limits(&source.limits.unwrap_or_default());
         // Otherwise each move would refill the reserve.
         *space.excess_bytes.lock() = source.excess_bytes;

@@ -25,6 +25,7 @@ use crate::pb::CommandResult;
 use crate::pb::command::{self, command::Op};
 use crate::pb::{self, Command};
 use hanse_base::fault_injection::journal;
+use hanse_meta::HostFence;
 use hanse_meta::audit::Head;
 use leases::LeaseDeadline;
 use std::collections::BTreeSet;
@@ -144,7 +145,7 @@ impl Stage {
                 Ok(CommandResult::Revision(self.revision))
             }
             Op::LeaseKeepAlive(keep) => Ok(self.keep_alive(&space, keep.id)),
-            Op::SetFence(fence) => self.set_fence(&space, fence.epoch),
+            Op::SetFence(fence) => self.set_fence(&space, fence.into()),
             Op::SetAlarm(change) => {
                 if alarm::set(&space, &change).map_err(ApplyError::Rejected)? {
                     self.write_space_record(&space);
@@ -221,24 +222,24 @@ impl Stage {
             && self.revision > before
         {
             debug_assert!(
-                epoch >= fence,
-                "a host has written with epoch {epoch}, below the fence {fence}"
+                fence.admits(epoch),
+                "a host has written with epoch {epoch}, behind {fence:?}"
             );
             journal(format_args!("write {tenant} {} {epoch}", self.revision));
         }
         Ok(CommandResult::Txn(response))
     }
 
-    pub(crate) fn set_fence(&mut self, space: &Space, epoch: u64) -> Result<CommandResult, ApplyError> {
-        if epoch == DROPPED_FENCE {
+    pub(crate) fn set_fence(&mut self, space: &Space, fence: HostFence) -> Result<CommandResult, ApplyError> {
+        if fence.epoch == DROPPED_FENCE {
             let tenant = space.name.tenant().to_owned();
             return Err(ApplyError::Rejected(StoreError::Fenced {
                 tenant,
-                epoch,
-                fence: space.fence(),
+                epoch: fence.epoch,
+                fence: space.fence().epoch,
             }));
         }
-        space.raise_fence(epoch);
+        space.raise_fence(fence);
         self.write_space_record(space);
         Ok(CommandResult::Revision(self.revision))
     }
@@ -248,7 +249,7 @@ impl Stage {
             return Err(ApplyError::Rejected(StoreError::InvalidTenant(String::new())));
         }
 
-        space.raise_fence(DROPPED_FENCE);
+        space.raise_fence(HostFence::at(DROPPED_FENCE));
         *space.restore.lock() = None;
         space.stage_compact_revision(self.revision);
         self.write_space_record(space);

@@ -76,7 +76,8 @@ pub(crate) fn any_command() -> impl Strategy<Value = Command> {
         1 => (0u32..4).prop_map(|limit| Op::ExpireLeases(command::ExpireLeases { limit })),
         1 => Just(Op::ExtendLeases(command::ExtendLeases {})),
         1 => (1i64..40).prop_map(|revision| Op::Compact(command::Compact { revision })),
-        1 => (0u64..4).prop_map(|epoch| Op::SetFence(command::SetFence { epoch })),
+        1 => (0u64..4, 0u64..4)
+            .prop_map(|(epoch, revoked_through)| Op::SetFence(command::SetFence { epoch, revoked_through })),
         1 => (0u64..3, 0i32..3, any::<bool>())
             .prop_map(|(member, kind, raised)| Op::SetAlarm(command::SetAlarm { member, kind, raised })),
         3 => (0u64..500, 0u64..4).prop_map(|(bytes, keys)| {
