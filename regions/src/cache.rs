@@ -12,8 +12,10 @@ use hanse_api::Timestamp;
 use hanse_api::access::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
 use hanse_api::access::{ClusterAccess, ClusterRoleTemplate, Project};
 use hanse_api::fleet::delegation::RegionalRegistry;
-use hanse_api::fleet::intent::TenantState;
-use hanse_api::fleet::{AgentKey, Cluster, PlacementPolicy, Region, RegionLease, RevokedKey, Server, TenantStore};
+use hanse_api::fleet::intent::{TenantReport, TenantState};
+use hanse_api::fleet::{
+    AgentKey, Cluster, PlacementPolicy, Region, RegionLease, RevokedKey, Server, TenantStore, TenantStoreSpec,
+};
 use hanse_api::kinds::{
     AGENT_KEYS, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, INTENT_RECORDS, INTENTS,
     KUBERNETES_VERSIONS, NODE_CLAIMS, NODE_PROVIDERS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES,
@@ -57,7 +59,7 @@ pub enum Change {
     Cluster(String),
     /// A tenant cluster (`VirtualClusterInstance`).
     Tenant(ObjectRef),
-    /// A tenant's `TenantStore`, with the names of its previous and current host.
+    /// A tenant's `TenantStore`, with the names of its previous and current hosts.
     Store(ObjectRef, Vec<String>),
     /// A store group, or whether it is down.
     StoreGroups,
@@ -158,6 +160,8 @@ pub struct ManagementCache {
     by_cluster: Index<String>,
     /// The part of `by_cluster` that is not fast asleep. A host may have many thousands of sleeping tenants.
     active_by_cluster: Index<String>,
+    /// The tenant clusters that have a standby or a leaving host, by that host.
+    by_second_cluster: Index<String>,
     /// The vClusters, by their host namespace.
     pub(crate) by_host_namespace: Index<String>,
     pub(crate) placement: PlacementIndex,
@@ -198,7 +202,9 @@ impl ManagementCache {
         self.by_host_namespace.set(key, release.map(|r| r.namespace.clone()));
 
         if let Some(store) = self.stores.object(key) {
-            self.loads.get_mut().remove(&store.spec.cluster);
+            for host in store.spec.hosts() {
+                self.loads.get_mut().remove(host.cluster);
+            }
         }
         self.index_activity(key);
 
@@ -253,7 +259,18 @@ impl ManagementCache {
         let store = self.stores.object(&delta.key);
         self.groups.index(key, store);
         self.by_tenant.set(key, store.map(|store| store.spec.tenant.clone()));
-        let clusters = self.by_cluster.set(key, store.map(|store| store.spec.cluster.clone()));
+        let mut clusters = self.by_cluster.set(key, store.map(|store| store.spec.cluster.clone()));
+
+        let second = store.and_then(|store| store.spec.epochs.second());
+        let second = second.map(|second| second.cluster.clone());
+        for cluster in self.by_second_cluster.set(key, second.clone()) {
+            if second.as_ref() != Some(&cluster) {
+                self.release_moves(&cluster);
+            }
+            if !clusters.contains(&cluster) {
+                clusters.push(cluster);
+            }
+        }
 
         self.index_activity(key);
         for cluster in &clusters {
@@ -521,6 +538,20 @@ impl ManagementCache {
     pub fn active_on(&self, cluster: &str) -> impl Iterator<Item = (&ObjectRef, &CachedObject<TenantStore>)> {
         let active = self.active_by_cluster.get(cluster).iter();
         active.filter_map(|object_ref| self.stores.get(object_ref).map(|store| (object_ref, store)))
+    }
+
+    /// Iterates over the tenants for which `cluster` is the standby or the leaving host.
+    pub fn second_on(&self, cluster: &str) -> impl Iterator<Item = (&ObjectRef, &CachedObject<TenantStore>)> {
+        let keys = self.by_second_cluster.get(cluster).iter();
+        keys.filter_map(|object_ref| self.stores.get(object_ref).map(|store| (object_ref, store)))
+    }
+
+    /// Returns the report of `cluster` about a tenant, if `store` lists that host with the epoch of the report.
+    pub(crate) fn report_of(&self, store: &TenantStoreSpec, cluster: &str) -> Option<&TenantReport> {
+        let host = store.host(cluster)?;
+        let observation = self.observations.get_by_name(cluster)?;
+        let report = observation.object.spec.tenant(&store.tenant)?;
+        (report.epoch == host.epoch).then_some(report)
     }
 
     /// Returns the maximum number of tenants that `cluster` may run at once for this registry. A regional one leaves

@@ -106,8 +106,9 @@ impl Regions {
         cache.registry = manager.registry().map(|it| (it.group, it.region.clone()));
         let cache = manager.cache(cache);
 
-        register_regional_controllers(&deps, &mut manager, &cache);
-        let reservations = register_common_fleet_controllers(&deps, &mut manager, &cache);
+        let durations = LifecycleMetrics::default();
+        register_regional_controllers(&deps, &mut manager, &cache, durations.clone());
+        let reservations = register_common_fleet_controllers(&deps, &mut manager, &cache, durations);
         if manager.registry().is_none() {
             register_fleet_controllers(&deps, &mut manager, &cache, reservations);
             register_deletion_controllers(&deps, &mut manager, &cache);
@@ -221,8 +222,12 @@ impl Regions {
 }
 
 /// Registers the controllers of the clusters and tenants in the scope of each lease.
-fn register_regional_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<SharedCache<ManagementCache>>) {
-    let metrics = LifecycleMetrics::default();
+fn register_regional_controllers(
+    deps: &RegionsDeps,
+    manager: &mut Manager,
+    cache: &Arc<SharedCache<ManagementCache>>,
+    metrics: LifecycleMetrics,
+) {
     let exported = metrics.clone();
     register_callback(&deps.metrics, "lifecycle", move || exported.families());
 
@@ -269,6 +274,7 @@ fn register_common_fleet_controllers(
     deps: &RegionsDeps,
     manager: &mut Manager,
     cache: &Arc<SharedCache<ManagementCache>>,
+    durations: LifecycleMetrics,
 ) -> SharedReservations {
     let metrics = FailoverMetrics::default();
     metrics.register(&deps.metrics, cache);
@@ -285,6 +291,7 @@ fn register_common_fleet_controllers(
             inspector: inspector.clone(),
             server: server.clone(),
             metrics: metrics.clone(),
+            durations: durations.clone(),
         };
         tenure.run(&cache, failover);
         tenure.run(&cache, KeyRotation);

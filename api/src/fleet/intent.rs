@@ -444,6 +444,13 @@ pub struct TenantReport {
     pub objects: Option<ApplyResult>,
 }
 
+impl TenantReport {
+    /// Returns true if every API server on the host has the keys with this [`TenantPki::version`].
+    pub fn has_keys(&self, version: &str) -> bool {
+        self.keys.as_ref().is_some_and(|keys| keys.digest == version)
+    }
+}
+
 /// Progress of replacing the certificates and tokens inside a tenant cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

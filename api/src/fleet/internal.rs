@@ -182,13 +182,17 @@ impl TenantStoreSpec {
         });
     }
 
-    /// Iterates over the hosts that may write: the current one, and then the standby or the leaving one.
-    pub fn hosts(&self) -> impl Iterator<Item = ListedHost<'_>> {
-        let current = ListedHost {
+    /// Returns the epoch and the role of the current host.
+    pub fn current_host(&self) -> ListedHost<'_> {
+        ListedHost {
             cluster: &self.cluster,
             epoch: self.epochs.current(),
             role: self.epochs.role(),
-        };
+        }
+    }
+
+    /// Iterates over the hosts that may write: the current one, and then the standby or the leaving one.
+    pub fn hosts(&self) -> impl Iterator<Item = ListedHost<'_>> {
         let second = self.epochs.second().map(|second| ListedHost {
             cluster: &second.cluster,
             epoch: second.epoch,
@@ -198,7 +202,7 @@ impl TenantStoreSpec {
                 HostRole::Standby
             },
         });
-        std::iter::once(current).chain(second)
+        std::iter::once(self.current_host()).chain(second)
     }
 
     /// Returns the epoch and the role of `cluster`, if it is one of [`Self::hosts`].

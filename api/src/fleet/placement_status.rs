@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 pub const MAX_HOST_CHANGES: usize = 10;
 /// Number of failed standbys that a tenant cluster's status keeps.
 pub const MAX_STANDBY_FAILURES: usize = 3;
-/// Condition that is `True` while the standby can serve. It does not affect readiness. It is absent while the tenant
-/// cluster sleeps, and if it neither has nor asks for a standby.
+/// Condition that is `True` while the standby can serve. It does not affect readiness. It is present while there is a
+/// standby, or a tenant cluster that is awake asks for one.
 pub const STANDBY_READY: &str = "StandbyReady";
 /// Reason of that condition while the standby starts, or waits for the tenant cluster to be ready.
 pub const STANDBY_STARTING: &str = "Starting";
@@ -84,8 +84,12 @@ pub struct StandbyStatus {
     pub cluster: String,
     /// Region of that cluster.
     pub region: String,
-    /// True if it can serve. It then gets the requests while the host does not respond.
+    /// True if it gets the requests while the host does not respond. A failed probe alone does not end that.
     pub ready: bool,
+    /// Time since which its cluster has been trying to make it ready, or to give it new settings or keys. If that
+    /// lasts, it is replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failing_since: Option<Timestamp>,
 }
 
 /// A standby that did not start, or stopped responding, although its agent was connected.

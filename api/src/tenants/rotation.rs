@@ -100,8 +100,11 @@ pub struct Credentials {
     pub serial: u64,
     /// The part that users see.
     pub status: CredentialsStatus,
-    /// The tenant's host when it was generated.
+    /// The tenant's host when it was generated, with the highest epoch of that time. Later arrivals have higher ones.
     pub first_holder: KeyHolder,
+    /// The standby or the leaving host of that time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub second_holder: Option<KeyHolder>,
     /// Number of servers that had been removed by then.
     #[serde(skip_serializing_if = "is_default")]
     pub removed_servers: u64,
@@ -144,7 +147,9 @@ impl Credentials {
     /// Iterates over the agents that may have these credentials, given the tenant's `arrivals` on other hosts.
     pub fn holders<'a>(&'a self, arrivals: &'a [KeyHolder]) -> impl Iterator<Item = &'a KeyHolder> {
         let later = arrivals.iter().filter(|holder| holder.epoch > self.first_holder.epoch);
-        std::iter::once(&self.first_holder).chain(later)
+        std::iter::once(&self.first_holder)
+            .chain(&self.second_holder)
+            .chain(later)
     }
 
     /// Returns true if an agent or a server that had these credentials has left the installation.

@@ -24,7 +24,8 @@ fn excess(tenant: &TenantIntent) -> Option<(usize, usize)> {
 }
 
 /// Returns as much of `desired` as fits, given the tenant's `current` intent. New roles are left out first, then all
-/// roles, then the other changes. A tenant that has an intent always keeps one, which follows its epoch and its sleep.
+/// roles, then the other changes. A tenant that has an intent always keeps one, which follows its epoch, its
+/// host's role and its sleep.
 pub(crate) fn fit(mut desired: TenantIntent, current: Option<&TenantIntent>) -> Option<TenantIntent> {
     if excess(&desired).is_none() {
         return Some(desired);
@@ -42,6 +43,8 @@ pub(crate) fn fit(mut desired: TenantIntent, current: Option<&TenantIntent>) -> 
 
     let mut kept = current?.clone();
     kept.epoch = desired.epoch;
+    kept.role = desired.role;
+    kept.holds_controllers = desired.holds_controllers;
     kept.key_generation = desired.key_generation;
     if let Some(release) = &mut kept.helm {
         release.sleeping |= desired.is_sleeping();

@@ -1,8 +1,9 @@
 //! The `intents` controller: compiles the desired state of each connected cluster.
 //!
-//! **Flow.** A cluster's intent lists every tenant whose `TenantStore` names that cluster and that is not being
-//! deleted. It contains no secrets: [`super::intent_sender`] adds the keys when sending it. A cluster without tenants
-//! has an empty intent, because its agent must learn that it should run nothing. [`intent_records`] stores it.
+//! **Flow.** A cluster's intent lists every tenant whose `TenantStore` names that cluster as one of its hosts, and that
+//! is not being deleted. It contains no secrets: [`super::intent_sender`] adds the keys when sending it. A cluster
+//! without tenants has an empty intent, because its agent must learn that it should run nothing. [`intent_records`]
+//! stores it.
 //!
 //! Each tenant lists the roles that its access rules name, and the cluster lists those that `ClusterAccess` objects
 //! grant on it. The rules of these roles come from the `ClusterRoleTemplate` objects of the same names, except for
@@ -23,16 +24,16 @@
 //! stay in the intent, so that they are not stopped. A role that cannot be decoded keeps its previous definition.
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::access::ClusterRoleTemplate;
 use hanse_api::fleet::intent::{RegionalScope, Runtime, TenantIntent, TenantRole};
-use hanse_api::fleet::internal::IntentSpec;
+use hanse_api::fleet::internal::{IntentSpec, ListedHost};
 use hanse_api::fleet::placement::runtime_on;
 use hanse_api::fleet::{IntentObject, TenantStore};
 use hanse_api::kinds::INTENTS;
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::virtual_cluster_instance::fixed_simulated_nodes;
+use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,8 +41,9 @@ use std::time::Duration;
 use super::observation::MAX_TENANTS;
 use super::{intent_limits, intent_records};
 use crate::cache::{Change, ManagementCache};
+use crate::tenants::conditions::CONFIGURATION_APPLIED;
 use crate::tenants::template_conditions::awaits_template;
-use crate::tenants::upgrades::withdrawal_blocker;
+use crate::tenants::upgrades::{self, withdrawal_blocker};
 use crate::tenants::{helm, replicas};
 
 /// Maximum number of stopped tenants that a regional intent names. The management group's intent decides for the rest.
@@ -91,8 +93,12 @@ impl Reconciler for IntentCompiler {
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<String> {
         let clusters = match change {
             Change::Cluster(cluster) | Change::Intent(cluster) => vec![cluster.clone()],
-            Change::Observation(cluster) if cache.is_pod_host(cluster) || cache.registry.is_some() => {
-                vec![cluster.clone()]
+            Change::Observation(cluster) => {
+                let mut clusters = upgrading_with(cache, cluster);
+                if cache.is_pod_host(cluster) || cache.registry.is_some() {
+                    clusters.insert(cluster.clone());
+                }
+                Vec::from_iter(clusters)
             }
             Change::App(change) => change.clusters(),
             Change::Space { cluster, .. } if cluster.is_empty() => Vec::new(),
@@ -104,18 +110,16 @@ impl Reconciler for IntentCompiler {
                 Vec::from_iter(BTreeSet::from_iter(hosts.chain(cache.spaces.hosts_of_project(project))))
             }
             Change::Store(_, clusters) => clusters.clone(),
-            Change::Tenant(object_ref) => cache
-                .stores
-                .get(object_ref)
-                .map(|store| store.object.spec.cluster.clone())
-                .into_iter()
-                .collect(),
+            Change::Tenant(object_ref) => {
+                let store = cache.stores.object(object_ref).into_iter();
+                let hosts = store.flat_map(|store| store.spec.hosts());
+                hosts.map(|host| host.cluster.to_owned()).collect()
+            }
             Change::Region(_) | Change::Role(_) | Change::Versions => return self.keys(cache),
             Change::Lease(lease) if lease == self.scope.lease_name() => return self.keys(cache),
             Change::SpaceTemplate(_)
             | Change::Server(_)
             | Change::Lease(_)
-            | Change::Observation(_)
             | Change::Policy(_)
             | Change::StoreGroups
             | Change::Template { .. }
@@ -151,7 +155,9 @@ impl Reconciler for IntentCompiler {
         let stored = assembly.as_ref().map(|assembly| &assembly.intent);
         // An agent keeps the last regional intent, so that is emptied instead.
         if cache.clusters.get_by_name(key).is_none() && (cache.registry.is_none() || stored.is_none()) {
-            let is_in_use = cache.tenants_on(key) > 0 || cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(key));
+            let is_in_use = cache.tenants_on(key) > 0
+                || cache.second_on(key).next().is_some()
+                || cache.clusters.is_unreadable(&ObjectRef::cluster_scoped(key));
             let Some(old) = stored.filter(|_| !is_in_use) else {
                 return Plan::converged();
             };
@@ -217,6 +223,22 @@ impl Reconciler for IntentCompiler {
     }
 }
 
+/// Returns the other hosts of the tenants that are being upgraded on `cluster`. Their intents follow its reports.
+fn upgrading_with(cache: &ManagementCache, cluster: &str) -> BTreeSet<String> {
+    let mut others = BTreeSet::new();
+    for (key, store) in cache.active_on(cluster).chain(cache.second_on(cluster)) {
+        let store = &store.object.spec;
+        if store.epochs.second().is_some()
+            && let Some(tenant) = cache.tenants.object(key)
+            && tenant.status.conditions.unmet(CONFIGURATION_APPLIED).is_some()
+        {
+            let hosts = store.hosts().filter(|host| host.cluster != cluster);
+            others.extend(hosts.map(|host| host.cluster.to_owned()));
+        }
+    }
+    others
+}
+
 /// Returns the tenants that `cluster` should run, sorted by ID. `before` is the previous intent's list.
 fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantIntent]) -> Vec<TenantIntent> {
     let mut running: BTreeMap<&str, &TenantIntent> = before.iter().map(|old| (old.tenant.as_str(), old)).collect();
@@ -263,7 +285,7 @@ fn tenants_to_run(
     };
 
     let mut tenants = Vec::<TenantIntent>::new();
-    for (object_ref, store) in hosted {
+    for (object_ref, store) in hosted.into_iter().chain(cache.second_on(cluster)) {
         let Some(tenant) = cache.tenants.get(object_ref) else {
             continue;
         };
@@ -273,7 +295,12 @@ fn tenants_to_run(
             continue;
         }
 
-        let desired = tenant_intent(cache, object_ref, &tenant.object, &store.object);
+        let desired = match store.object.spec.host(cluster) {
+            Some(host) if cluster != store.object.spec.cluster => {
+                second_intent(cache, object_ref, &tenant.object, &store.object, host)
+            }
+            Some(_) | None => tenant_intent(cache, object_ref, &tenant.object, &store.object),
+        };
         let current = before_by_id.get(store.object.spec.tenant.as_str()).copied();
         tenants.extend(intent_limits::fit(desired, current));
     }
@@ -379,8 +406,8 @@ pub(super) fn should_run(
         && withdrawal_blocker(cache, key, tenant, store).is_none()
 }
 
-/// Builds the intent of one tenant. An invalid annotation is treated as absent, and a condition of the tenant cluster
-/// reports it.
+/// Builds the intent of one tenant for its current host. An invalid annotation is treated as absent, and a condition of
+/// the tenant cluster reports it.
 pub(crate) fn tenant_intent(
     cache: &ManagementCache,
     object_ref: &ObjectRef,
@@ -394,6 +421,31 @@ pub(crate) fn tenant_intent(
         return intent;
     }
 
+    let mut intent = control_plane_intent(cache, object_ref, tenant, store, store.spec.current_host());
+    intent.holds_controllers = upgrades::has_older_standby(cache, &store.spec, &intent);
+    intent
+}
+
+/// Builds the intent of one tenant for its standby or its leaving `host`.
+fn second_intent(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+    host: ListedHost<'_>,
+) -> TenantIntent {
+    let intent = control_plane_intent(cache, object_ref, tenant, store, host);
+    upgrades::behind_primary(cache, &store.spec, intent)
+}
+
+/// Builds the intent of a tenant that has the `process` or the `pod` runtime on `host`.
+fn control_plane_intent(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+    host: ListedHost<'_>,
+) -> TenantIntent {
     let config = cache.config(object_ref);
     let mut intent = TenantIntent {
         private_nodes: config.private_nodes.is_some() || tenant.status.held_definition.is_some(),
@@ -402,7 +454,8 @@ pub(crate) fn tenant_intent(
             .unwrap_or_default()
             .to_owned(),
         name: object_ref.name.clone(),
-        epoch: store.spec.epochs.current(),
+        epoch: host.epoch,
+        role: host.role,
         issuer: store.spec.issuer.clone(),
         key_generation: store.spec.keys.generation,
         simulated_nodes: fixed_simulated_nodes(tenant, config.private_nodes.is_some()),
@@ -413,12 +466,12 @@ pub(crate) fn tenant_intent(
         ..TenantIntent::default()
     };
 
-    let host = cache.clusters.get_by_name(&store.spec.cluster);
-    if host.is_some_and(|host| runtime_on(&host.object, tenant, config) == Runtime::Pod) {
+    let cluster = cache.clusters.get_by_name(host.cluster);
+    if cluster.is_some_and(|cluster| runtime_on(&cluster.object, tenant, config) == Runtime::Pod) {
         intent.size = config.size_of(tenant);
         intent.simulated_nodes = 0;
     }
-    crate::tenants::upgrades::with_version(cache, object_ref, tenant, store, intent)
+    upgrades::with_version(cache, object_ref, tenant, store, intent)
 }
 
 /// Returns the desired state of `cluster`, with the epoch of its previous intent.
@@ -467,6 +520,7 @@ fn compile_regional(
     let is_stopping = |it: &VirtualClusterInstance| it.status.is_asleep() || it.status.is_stopped_by_restore();
     let stopping = cache
         .active_on(cluster)
+        .chain(cache.second_on(cluster))
         .filter(|(key, _)| cache.tenants.object(key).is_some_and(is_stopping));
     let earlier = Vec::from_iter(previous.into_iter().flat_map(|it| &it.absent).map(|(id, _)| id));
     let latest = listed
@@ -479,7 +533,7 @@ fn compile_regional(
         .filter(|id| tenants.binary_search_by(|it| it.tenant.cmp(id)).is_err() && !earlier.contains(id))
         .chain(earlier.iter().copied())
         .filter(|id| is_known && cache.holds(id) && named.insert(*id))
-        .filter_map(|id| Some((id.clone(), cache.host_of(id)?.object.spec.epochs.current())));
+        .filter_map(|id| Some((id.clone(), cache.host_of(id)?.object.spec.epochs.highest())));
     let absent = absent.take(MAX_ABSENT).collect();
 
     IntentSpec {

@@ -240,7 +240,7 @@ impl Reports {
                     .extend(report.tenants.iter().map(|it| it.tenant.clone()));
             }
             let reported = report.tenants.iter().filter_map(|tenant| cache.host_of(&tenant.tenant));
-            for store in reported.filter(|store| store.object.spec.cluster == cluster) {
+            for store in reported.filter(|store| store.object.spec.host(cluster).is_some()) {
                 assignment.tenants.insert(store.object.spec.tenant.clone());
             }
             if let Some(intent) = cache.intents.get_by_name(cluster) {

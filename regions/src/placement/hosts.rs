@@ -242,7 +242,34 @@ impl Hosts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Fixture, tenant_ref};
+    use crate::testing::{Fixture, START, tenant_ref};
+
+    #[test]
+    fn each_listed_host_is_admitted_only_with_its_own_epoch() {
+        let mut fixture = Fixture::new();
+        let key = tenant_ref("a");
+        fixture.store("a", "eu");
+        let mut store = fixture.cache.stores.object(&key).unwrap().clone();
+        store.spec.add_standby("us", 0, START);
+        fixture.put(hanse_api::kinds::TENANT_STORES, &key, &store);
+
+        let hosts = Hosts::new(Arc::new(SharedCache::new(fixture.cache)));
+        for (cluster, epoch, expected) in [
+            ("eu", 1, "admitted"),
+            ("us", 2, "admitted"),
+            ("eu", 2, "rejected"),
+            ("us", 1, "rejected"),
+            ("ap", 2, "rejected"),
+            ("ap", 3, "retried"),
+        ] {
+            let outcome = match hosts.check(cluster, "uid-a", epoch) {
+                Ok(()) => "admitted",
+                Err(error) if error.retryable() => "retried",
+                Err(_) => "rejected",
+            };
+            assert_eq!(outcome, expected, "{cluster} {epoch}");
+        }
+    }
 
     #[test]
     fn only_a_voter_is_in_charge_of_a_delegated_tenant() {

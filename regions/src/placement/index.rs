@@ -52,7 +52,7 @@ pub(crate) struct PlacementIndex {
     pub(crate) refused: BTreeSet<ObjectRef>,
     /// Those that fail on their host, or have failed on an earlier one.
     pub(crate) failed: BTreeSet<ObjectRef>,
-    /// Those that are starting after a change of host, by the host in their status.
+    /// Those that are starting after a change of host or have a standby that starts, by the host of that start.
     pub(crate) starting: Index<String>,
     /// Those that had to leave their requested region, by that region.
     pub(crate) displaced: Index<String>,
@@ -91,9 +91,9 @@ impl PlacementIndex {
         let displaced = placement.filter(|p| !p.displaced_from.is_empty());
         self.displaced.set(key, displaced.map(|p| p.displaced_from.clone()));
 
-        let starting = status.and_then(starting_since).and(placement);
-        let mut freed = self.starting.set(key, starting.map(|p| p.cluster.clone()));
-        freed.retain(|host| starting.is_none_or(|p| p.cluster != *host));
+        let starting = status.and_then(Start::of).map(|start| start.cluster);
+        let mut freed = self.starting.set(key, starting.map(str::to_owned));
+        freed.retain(|host| starting != Some(host.as_str()));
         if is_newly_refused && let Some(placement) = placement {
             freed.push(placement.cluster.clone());
         }
@@ -110,4 +110,26 @@ pub(crate) fn refusal(status: &VciStatus) -> Option<&Condition> {
 pub(crate) fn starting_since(status: &VciStatus) -> Option<Timestamp> {
     let latest = status.placement.history.last()?;
     latest.moved_at.filter(|_| latest.ready_at.is_none() && !latest.asleep)
+}
+
+/// An API server that the `failover` controller has asked for, and that is not ready.
+pub(crate) struct Start<'a> {
+    pub(crate) cluster: &'a str,
+    pub(crate) since: Timestamp,
+}
+
+impl<'a> Start<'a> {
+    /// Returns the start of the standby, or else that of the control plane on a new host.
+    pub(crate) fn of(status: &'a VciStatus) -> Option<Self> {
+        match status.placement.standby.as_ref().filter(|standby| !standby.ready) {
+            Some(standby) => Some(Self {
+                cluster: &standby.cluster,
+                since: standby.failing_since?,
+            }),
+            None => Some(Self {
+                cluster: &status.placement.cluster,
+                since: starting_since(status)?,
+            }),
+        }
+    }
 }

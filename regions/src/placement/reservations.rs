@@ -9,12 +9,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hanse_api::Timestamp;
+use hanse_api::fleet::Routes;
 use hanse_api::fleet::placement::Candidate;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_controller::ObjectRef;
 use parking_lot::Mutex;
 
-use super::index::starting_since;
+use super::index::Start;
 use super::status;
 use crate::cache::ManagementCache;
 
@@ -57,36 +58,36 @@ impl Reservation {
 
     fn is_in_status(&self, cache: &ManagementCache) -> bool {
         let tenant = cache.tenants.object(&self.key);
-        tenant.is_some_and(|tenant| tenant.status.placement.cluster == self.cluster)
+        tenant.is_some_and(|tenant| Routes::of(&tenant.status.placement).lists(&self.cluster))
     }
 
     fn is_in_store(&self, cache: &ManagementCache) -> bool {
         let store = cache.stores.object(&self.key);
-        store.is_some_and(|store| store.spec.cluster == self.cluster)
+        store.is_some_and(|store| store.spec.host(&self.cluster).is_some())
     }
 }
 
 impl Reservations {
-    /// Reserves the host in the status of `assigned`, which is to replace the cached tenant cluster `key`.
+    /// Reserves `cluster`, the host or the standby of `assigned`, which is to replace the cached tenant cluster `key`.
     pub(super) fn reserve(
         &mut self,
         cache: &ManagementCache,
         key: &ObjectRef,
         assigned: &VirtualClusterInstance,
+        cluster: &str,
         now: Timestamp,
     ) -> Arc<Reservation> {
-        let cluster = &assigned.status.placement.cluster;
-        let earlier = self.hosts.iter().position(|r| r.key == *key && r.cluster == *cluster);
+        let earlier = self.hosts.iter().position(|r| r.key == *key && r.cluster == cluster);
         let is_kept = earlier.is_some_and(|at| self.hosts.swap_remove(at).is_kept.load(Ordering::Relaxed));
 
         let host = cache.clusters.get_by_name(cluster);
         let reservation = Arc::new(Reservation {
             key: key.clone(),
             revision: cache.tenants.get(key).map(|tenant| tenant.revision),
-            cluster: cluster.clone(),
+            cluster: cluster.to_owned(),
             slots: host.map_or(1, |host| status::slots(cache, &host.object, key, assigned)),
             namespace: assigned.status.helm.as_ref().map(|helm| helm.namespace.clone()),
-            starts_after_move: starting_since(&assigned.status).is_some(),
+            starts_after_move: Start::of(&assigned.status).is_some(),
             planned_at: now,
             is_kept: is_kept.into(),
         });
@@ -129,7 +130,7 @@ impl Reservations {
         }
     }
 
-    /// Iterates over the tenant clusters that are about to start on `cluster` after a move.
+    /// Iterates over the tenant clusters that are about to start on `cluster`, after a move or as a standby.
     pub(super) fn starts_on(&self, cache: &ManagementCache, cluster: &str) -> impl Iterator<Item = &ObjectRef> {
         let starts = self
             .hosts

@@ -73,7 +73,7 @@ impl Locations {
         let groups = self.groups.objects().filter(|g| residency.allows_group(g, region_of));
         let groups = BTreeSet::from_iter(groups.map(|group| group.status.id));
         let is_stored = |store: &TenantStore| store.spec.group_ids().all(|id| groups.contains(&id));
-        let is_hosted = |host: &String| {
+        let is_hosted = |host: &str| {
             let region = self.clusters.get_by_name(host);
             host.is_empty() || region.is_some_and(|region| residency.allows_region(&region.object))
         };
@@ -83,8 +83,10 @@ impl Locations {
         };
 
         let stores = misfits(&self.stores, namespace, is_stored);
-        let hosts = misfits(&self.stores, namespace, |store| is_hosted(&store.spec.cluster));
-        let spaces = misfits(&self.spaces, namespace, is_hosted);
+        let hosts = misfits(&self.stores, namespace, |store| {
+            store.spec.hosts().all(|host| is_hosted(host.cluster))
+        });
+        let spaces = misfits(&self.spaces, namespace, |host| is_hosted(host));
         let deleted = misfits(&self.retained, namespace, is_stored);
         let snapshots = misfits(&self.snapshots, namespace, is_filed);
         let checks = [

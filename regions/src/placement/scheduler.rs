@@ -471,7 +471,7 @@ fn plan_assignment(
         format!("place on cluster {cluster}"),
         Step::AssignHost {
             object_ref: object_ref.clone(),
-            reservation: reserved.reserve(cache, object_ref, &hosted, now),
+            reservation: reserved.reserve(cache, object_ref, &hosted, cluster, now),
             tenant: Box::new(hosted),
             revision: tenant.revision,
             group: choice.group.cloned(),

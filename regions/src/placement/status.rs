@@ -91,12 +91,19 @@ pub(super) fn slots(
     cache.used_slots(cluster.name(), &tenant.metadata.uid, slots)
 }
 
-/// Returns the number of slots that the tenants of `cluster` need.
+/// Returns the number of slots that the tenants of `cluster` need, including their standbys.
 pub(super) fn load(cache: &ManagementCache, cluster: &Cluster) -> usize {
     let slots = |key: &ObjectRef| cache.tenants.object(key).map_or(1, |t| slots(cache, cluster, key, t));
-    cache.load_of(cluster.name(), || match cluster.status.runtime {
-        Some(Runtime::Helm) => cache.hosted_by(cluster.name()).map(|(key, _)| slots(key)).sum(),
-        _ => cache.active_on(cluster.name()).map(|(key, _)| slots(key)).sum(),
+    cache.load_of(cluster.name(), || {
+        let hosted: usize = match cluster.status.runtime {
+            Some(Runtime::Helm) => cache.hosted_by(cluster.name()).map(|(key, _)| slots(key)).sum(),
+            _ => cache.active_on(cluster.name()).map(|(key, _)| slots(key)).sum(),
+        };
+        hosted
+            + cache
+                .second_on(cluster.name())
+                .map(|(key, _)| slots(key))
+                .sum::<usize>()
     })
 }
 

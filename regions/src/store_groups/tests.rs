@@ -518,6 +518,42 @@ async fn region_sleeps_wakes_and_fails_over_without_the_management_group() {
 }
 
 #[tokio::test]
+async fn region_adds_and_promotes_a_standby_on_its_second_host() {
+    use hanse_api::fleet::HostRole;
+    use hanse_api::kinds::CLUSTERS;
+
+    let mut sim = upgraded().await;
+    let into_eu = |host: &mut Value| host["spec"]["region"] = "eu".into();
+    sim.edit(ObjectRef::cluster_scoped("ap").key(CLUSTERS), into_eu).await;
+    let ask = |shop: &mut Value| shop["spec"]["standby"] = true.into();
+    sim.edit(tenant_ref("shop").key(VIRTUAL_CLUSTER_INSTANCES), ask).await;
+    sim.advance(Duration::from_secs(10)).await;
+    let role = |sim: &Simulation, host: &str| Some(sim.agents[host].last_intent()?.tenants.pop()?.role);
+    assert_eq!(role(&sim, "us"), Some(HostRole::Standby));
+
+    request(&sim, "target", "eu-local").await;
+    sim.advance(Duration::from_secs(20)).await;
+    sim.start_registry("eu", LOCAL);
+    sim.advance(Duration::from_secs(20)).await;
+    assert!(sim.vci("shop").await.unwrap().status.store.autonomous);
+    assert_eq!(role(&sim, "us"), None);
+    assert_eq!(role(&sim, "ap"), Some(HostRole::Standby));
+
+    sim.set_link("eu", LinkState::Partitioned);
+    sim.cluster_offline("eu");
+    sim.advance(Duration::from_secs(40)).await;
+    assert_eq!(role(&sim, "ap"), Some(HostRole::Sole));
+    sim.cluster_online("eu");
+    sim.advance(Duration::from_secs(10)).await;
+    assert_eq!(role(&sim, "eu"), Some(HostRole::Standby));
+
+    sim.set_link("eu", LinkState::Open);
+    sim.advance(Duration::from_secs(10)).await;
+    let placement = sim.vci("shop").await.unwrap().status.placement;
+    assert!(placement.cluster == "ap" && placement.history[0].promoted);
+}
+
+#[tokio::test]
 async fn regional_tenant_takes_a_patch_in_its_batch_or_at_the_deadline_while_cut_off() {
     use hanse_api::kinds::KUBERNETES_VERSIONS;
     use hanse_api::tenants::VirtualClusterInstance;

@@ -448,15 +448,18 @@ fn needs_intent_entry(tenant: &VirtualClusterInstance) -> bool {
     tenant.status.helm.is_some() || (tenant.status.online && tenant.metadata.deletion_timestamp.is_none())
 }
 
-/// Waits briefly until the management group's intent lists a control plane that the region may just have started.
+/// Waits briefly until the management group's intents list the API servers that the region may just have started.
 async fn wait_for_intent_entry(link: &Link<'_>, store: &TenantStore) -> Result<(), SyncError> {
     let intents = link.stores.management.api::<IntentObject>().local();
-    for _ in 0..INTENT_CHECKS {
-        let intent = intents.get_readable(&store.spec.cluster).await?;
-        if intent.is_none_or(|intent| intent.spec.tenant_ids().any(|id| *id == store.spec.tenant)) {
-            break;
+    let standby = store.spec.epochs.standby().map(|standby| &standby.cluster);
+    for cluster in [Some(&store.spec.cluster), standby].into_iter().flatten() {
+        for _ in 0..INTENT_CHECKS {
+            let intent = intents.get_readable(cluster).await?;
+            if intent.is_none_or(|intent| intent.spec.tenant_ids().any(|id| *id == store.spec.tenant)) {
+                break;
+            }
+            link.ctx.clock.sleep(INTENT_CHECK_INTERVAL).await;
         }
-        link.ctx.clock.sleep(INTENT_CHECK_INTERVAL).await;
     }
     Ok(())
 }

@@ -43,9 +43,13 @@ fn belongs_in_region(cache: &ManagementCache, key: &ObjectRef, group: &StoreGrou
 
     let status = &cached.object.status;
     let host = cache.clusters.get_by_name(&store.cluster);
+    // A region gives no intents to hosts elsewhere, so it could neither drain nor stop one.
+    let second = store.epochs.second();
+    let second_region = second.and_then(|second| cache.region_of_cluster(&second.cluster));
     !is_external(&cached.object)
         && host.is_some_and(|host| host.object.status.has_report())
         && cache.region_of_cluster(&store.cluster) == Some(group.spec.region.as_str())
+        && second_region.is_none_or(|region| region == group.spec.region)
         && project_of(cache, key).is_some_and(|project| may_use(cache, project, group))
         && status.store.region == group.spec.region
         && status.store.migration.is_none()

@@ -101,11 +101,12 @@ impl Reconciler for TenantLifecycle {
             Change::Intent(cluster) | Change::Observation(cluster) => active_or_reported(cache, cluster),
             Change::Cluster(cluster) => cache
                 .hosted_by(cluster)
+                .chain(cache.second_on(cluster))
                 .map(|(object_ref, _)| object_ref.clone())
                 .collect(),
-            Change::Region(_) | Change::Versions | Change::StoreGroups => return self.keys(cache),
-            Change::Template { .. } | Change::Policy(_) => Vec::new(),
-            // Its maintenance window may have changed.
+            Change::Region(_) | Change::Versions | Change::StoreGroups | Change::Policy(_) => return self.keys(cache),
+            Change::Template { .. } => Vec::new(),
+            // Its maintenance window or its placement policy may have changed.
             Change::Project(project) => cache.tenants.refs_in(&project_namespace(project)).cloned().collect(),
             Change::Server(_)
             | Change::Lease(_)
@@ -195,8 +196,8 @@ fn active_or_reported(cache: &ManagementCache, cluster: &str) -> Vec<ObjectRef> 
         let meta = &store.object.metadata;
         ObjectRef::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone())
     });
-    let active = cache.active_on(cluster).map(|(key, _)| key.clone());
-    active.chain(reported).collect()
+    let active = cache.active_on(cluster).chain(cache.second_on(cluster));
+    active.map(|(key, _)| key.clone()).chain(reported).collect()
 }
 
 /// Returns true if this is a regional registry to which the online agent of `cluster` has not reported yet.
@@ -344,13 +345,10 @@ fn compute_status(
 ) {
     let spec = &store.object.spec;
     let host = HostState::from_cache(cache, &spec.cluster);
-    let report = cache
-        .observations
-        .get_by_name(&spec.cluster)
-        .and_then(|o| o.object.spec.tenant(&spec.tenant))
-        .filter(|report| report.epoch == spec.epochs.current());
+    let report = cache.report_of(spec, &spec.cluster);
     let report = sleep_status::advance(cache, spec, report, &mut tenant.status);
     home::expire_rejection(&mut tenant.status, now);
+    crate::placement::standby::observe(cache, object_ref, spec, now, tenant);
 
     let synced = synced_condition(cache, object_ref, tenant, &store.object);
     if synced.is_true() {

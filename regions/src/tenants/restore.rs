@@ -12,8 +12,8 @@ use super::conditions::{DEPLOYED, ONLINE, READY, SYNCED};
 use super::sleep_status::intent_state;
 use crate::cache::ManagementCache;
 
-/// Ends the `Stopping` phase once the host has stopped the control plane, and replaces the `observed` conditions that
-/// the restore explains. Returns true for a clone that will never get its data.
+/// Ends the `Stopping` phase once the host has stopped the control plane and a standby is fenced. Replaces the
+/// `observed` conditions that the restore explains. Returns true for a clone that will never get its data.
 pub(crate) fn observe(
     cache: &ManagementCache,
     store: &TenantStoreSpec,
@@ -24,7 +24,8 @@ pub(crate) fn observe(
     let Some(restore) = status.restore.as_mut().filter(|restore| restore.holds_tenant()) else {
         return false;
     };
-    if restore.phase == RestorePhase::Stopping && (status.sleep.is_stopped() || has_stopped(cache, store)) {
+    let awaits_host = restore.phase == RestorePhase::Stopping && store.epochs.second().is_none();
+    if awaits_host && (status.sleep.is_stopped() || has_stopped(cache, store)) {
         restore.enter(RestorePhase::Saving, now);
     }
 

@@ -3,14 +3,16 @@
 //!
 //! The status records the version and the settings that last worked. An agent forgets them while the tenant sleeps, so
 //! the intent repeats them for as long as they differ from the desired ones.
+//!
+//! With a standby, the API server of the primary is upgraded first, then that of the standby, and then the controllers.
 
 use std::sync::Arc;
 
 use hanse_api::event::Notice;
-use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::intent::{
     ControlPlaneConfig, PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage,
 };
+use hanse_api::fleet::{TenantStore, TenantStoreSpec};
 use hanse_api::nodes::drift::check_skew;
 use hanse_api::tenants::kubernetes_version::{self as rules, Selector, Version};
 use hanse_api::tenants::version_catalog::{Download, DownloadState};
@@ -173,6 +175,36 @@ pub(crate) fn with_version(
     intent
 }
 
+/// Returns the `intent` of a second host with the configuration that last worked, until the primary serves the new one.
+/// A configuration that fails thus never takes both API servers.
+pub(crate) fn behind_primary(
+    cache: &ManagementCache,
+    store: &TenantStoreSpec,
+    mut intent: TenantIntent,
+) -> TenantIntent {
+    let report = cache.report_of(store, &store.cluster);
+    let is_proven = report.is_some_and(|report| report.config_digest == intent.config_digest());
+    if let Some(previous) = intent.previous.take_if(|_| !is_proven) {
+        intent.kubernetes_version = previous.kubernetes_version;
+        intent.control_plane = previous.control_plane;
+    }
+    intent
+}
+
+/// Returns true if the standby's API server has a lower version than the `intent` of the primary.
+pub(crate) fn has_older_standby(cache: &ManagementCache, store: &TenantStoreSpec, intent: &TenantIntent) -> bool {
+    let Some(standby) = store.epochs.standby() else {
+        return false;
+    };
+
+    let report = cache.report_of(store, &standby.cluster);
+    let reported = report.and_then(|report| Version::parse(&report.kubernetes_version));
+    // One that has not reported a version starts with the one that last worked.
+    let running = reported.or_else(|| Version::parse(&intent.previous.as_ref()?.kubernetes_version));
+    let desired = Version::parse(&intent.kubernetes_version);
+    running.zip(desired).is_some_and(|(running, desired)| running < desired)
+}
+
 fn previous_config(status: &VciStatus, desired: &TenantIntent) -> Option<PreviousConfig> {
     let kubernetes_version = Version::parse(&status.kubernetes_version)?.to_string();
     let is_desired = kubernetes_version == desired.kubernetes_version && status.control_plane == desired.control_plane;
@@ -192,6 +224,8 @@ pub(crate) fn is_same_apart_from_config(written: &TenantIntent, desired: &Tenant
                 kubernetes_version: written.kubernetes_version.clone(),
                 control_plane: written.control_plane.clone(),
                 previous: written.previous.clone(),
+                role: written.role,
+                holds_controllers: written.holds_controllers,
                 size: written.size,
                 helm: written.helm.clone(),
                 key_generation: written.key_generation,
@@ -336,9 +370,14 @@ fn condition(
         return rolled_back(error);
     }
 
+    let standby = status.placement.standby.as_ref();
+    let is_standby_behind = standby.is_some_and(|standby| standby.failing_since.is_some());
     let stage = match (is_serving, report.upgrade) {
         (true, None | Some(UpgradeStage::Waiting | UpgradeStage::Starting)) => return applied(),
         (true, Some(UpgradeStage::Draining)) => "the new API server is serving, and the old one finishes its requests",
+        (true, Some(UpgradeStage::Verifying)) if is_standby_behind => {
+            "the new API server is serving, and the controllers wait for that of the standby"
+        }
         (true, Some(UpgradeStage::Verifying)) => "the controller manager and the scheduler are being replaced",
         (false, Some(UpgradeStage::Starting)) => "the new API server is starting beside the old one",
         (false, _) => "waiting for the agent to start the new API server",

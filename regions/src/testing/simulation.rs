@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_api::fleet::intent::{AgentReport, ApplyResult, Intent, Runtime, TenantReport, TenantState};
-use hanse_api::fleet::{Cluster, Region, RegionLease, ServerSpec, TenantStore};
+use hanse_api::fleet::intent::{AgentReport, ApplyResult, Intent, Runtime, TenantReport, TenantState, UpgradeStage};
+use hanse_api::fleet::{Cluster, HostRole, Region, RegionLease, ServerSpec, TenantStore};
 use hanse_api::kinds::{
     CLUSTERS, KindName, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
@@ -65,8 +65,12 @@ pub(crate) enum AgentBehaviour {
     Slow,
     /// Reports that it cannot run any tenant.
     Failing,
+    /// Reports that no API server answers its probes.
+    Unhealthy,
     /// Never stops a tenant.
     NeverStops,
+    /// Never finishes the requests of a tenant that leaves.
+    NeverDrains,
     /// Keeps reporting the result for a tenant's previous objects.
     IgnoresObjects,
     /// Reports that it cannot apply a tenant's new objects.
@@ -126,6 +130,7 @@ impl Agent {
         let state = match behaviour {
             AgentBehaviour::Slow => TenantState::Starting,
             AgentBehaviour::Failing => TenantState::Failed,
+            AgentBehaviour::Unhealthy => TenantState::Unhealthy,
             _ => TenantState::Ready,
         };
         let desired = |tenant: &str| intent.tenants.iter().find(|t| t.tenant == tenant);
@@ -162,6 +167,7 @@ impl Agent {
                     .unwrap_or(&versions[0])
             )
         };
+        let role = |tenant: &str| desired(tenant).map(|t| t.role).unwrap_or_default();
         let tenants = running.iter().map(|(tenant, epoch)| TenantReport {
             config_digest: match kept(tenant) {
                 Some(_) => "previous".into(),
@@ -177,13 +183,20 @@ impl Agent {
                     error: "kube-apiserver exited".into(),
                     ..ApplyResult::default()
                 }),
-            objects: objects(tenant),
+            objects: role(tenant).runs_controllers().then(|| objects(tenant)).flatten(),
             keys: desired(tenant)
                 .filter(|_| behaviour == AgentBehaviour::Normal)
                 .and_then(|t| t.confirm_keys()),
-            renewal: desired(tenant).and_then(|t| t.renewal(None)),
+            renewal: desired(tenant)
+                .filter(|t| t.role.runs_controllers())
+                .and_then(|t| t.renewal(None)),
             tenant: tenant.clone(),
             epoch: *epoch,
+            role: role(tenant),
+            drained: role(tenant) == HostRole::Leaving && behaviour != AgentBehaviour::NeverDrains,
+            upgrade: desired(tenant)
+                .filter(|t| t.holds_controllers && kept(tenant).is_none())
+                .map(|_| UpgradeStage::Verifying),
             state: desired(tenant)
                 .filter(|t| t.is_sleeping())
                 .map_or(state, |_| TenantState::Sleeping),

@@ -16,7 +16,7 @@ pub struct RegionalScope {
     pub group: u32,
     /// Generation of its registry.
     pub generation: u64,
-    /// IDs and host epochs of the tenants that have fallen asleep or left the host, the latest first.
+    /// IDs and highest host epochs of the tenants that have fallen asleep or left the host, the latest first.
     pub absent: Vec<(String, u64)>,
 }
 

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hanse_api::access::Project;
+use hanse_api::fleet::intent::TenantState;
 use hanse_api::fleet::placement::{Candidate, PlacementError, PlacementRequest, Rules, check_target, choose};
-use hanse_api::fleet::placement_status::DRAIN_UNDONE;
-use hanse_api::fleet::{HostChangeReason, TenantStore};
+use hanse_api::fleet::placement_status::{MAX_STANDBY_FAILURES, STANDBY_FAILED};
+use hanse_api::fleet::{HostChangeReason, TenantStore, TenantStoreSpec};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::sleep::SleepTransition;
@@ -17,13 +18,14 @@ use hanse_controller::{CachedObject, ObjectRef};
 use super::{MOVE_REJECTED, health};
 use crate::agents::health::AGENT_CONNECTED;
 use crate::cache::ManagementCache;
-use crate::placement::index::{Awaited, FAILBACK_BLOCKED, refusal, starting_since};
+use crate::placement::index::{Awaited, FAILBACK_BLOCKED, Start, refusal};
 use crate::placement::reservations::{PACING_INTERVAL, Reservations};
+use crate::placement::standby::is_stopped;
 use crate::placement::status::{self, INVALID_POLICY};
 use crate::tenants::conditions::{CONFIGURATION_APPLIED, READY};
 use crate::tenants::upgrades::UPGRADING;
 
-/// Number of moved control planes that are starting on one host at which the next move waits for one of them.
+/// Number of moved control planes and standbys that are starting on one host at which the next one waits.
 pub(super) const MAX_STARTS_PER_HOST: usize = 4;
 /// Maximum number of one project's starts that count against another project. Members can make starts fail, so one
 /// project must not be able to hold back all others.
@@ -39,6 +41,23 @@ const STARTUP_GRACE: Duration = Duration::from_secs(30);
 const FAILOVER_DEADLINE: Duration = Duration::from_secs(10);
 /// Longest wait of a delayed move. It covers the rare changes that release none, such as a tenant that shrinks.
 pub(super) const RETRY: Duration = Duration::from_secs(60);
+
+/// Time for which a host on which a standby has failed gets no other one of that tenant cluster, except on request.
+const STANDBY_RETRY: Duration = Duration::from_secs(600);
+
+/// Time for which a failed probe does not make a planned move restart the control plane. An election can cause one.
+const PROBE_GRACE: Duration = Duration::from_secs(15);
+
+/// How a tenant cluster gets to another host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Method {
+    /// Its standby there is ready, and takes over.
+    Promote,
+    /// It serves from its host until it has a standby there.
+    AwaitStandby,
+    /// Its hosts are fenced, and it starts there.
+    Restart,
+}
 
 /// A tenant cluster that has a host, and is neither external nor being deleted.
 pub(super) struct Subject<'a> {
@@ -69,6 +88,79 @@ impl<'a> Subject<'a> {
 
     pub(super) fn host(&self) -> &'a str {
         &self.store.object.spec.cluster
+    }
+
+    pub(super) fn spec(&self) -> &'a TenantStoreSpec {
+        &self.store.object.spec
+    }
+
+    /// Returns true if the API server on its host is ready, and that host is connected.
+    pub(super) fn is_serving(&self, cache: &ManagementCache) -> bool {
+        self.is_ready() && cache.session_state(self.host()).connected
+    }
+
+    fn is_ready(&self) -> bool {
+        self.status().online && !is_stopped(self.status())
+    }
+
+    /// Returns how the tenant cluster gets to the cluster `to` for `reason`.
+    pub(super) fn method(&self, cache: &ManagementCache, to: &str, reason: HostChangeReason, now: Timestamp) -> Method {
+        let status = self.status();
+        if self.is_fenced() || is_stopped(status) || status.helm.is_some() {
+            return Method::Restart;
+        }
+
+        let has_standby = self.spec().epochs.standby().is_some_and(|it| it.cluster == to);
+        let report = cache.report_of(self.spec(), to);
+        if has_standby && report.is_some_and(|report| report.state == TenantState::Ready) {
+            // The host begins to reject requests at once, so gateways must already know the other route.
+            let is_known = status.placement.standby.as_ref().is_some_and(|it| it.ready);
+            if is_known || !self.is_serving(cache) {
+                return Method::Promote;
+            }
+        }
+
+        // A short silence of the host does not waste a standby that is starting.
+        let is_reachable = cache.session_state(self.host()).connected || has_standby;
+        let may_recover = end_of_probe_grace(status).is_some_and(|end| now < end);
+        let can_wait = is_reachable && (self.is_ready() || may_recover);
+        // A member can make standbys fail, and must not evade the residency in that way.
+        let is_forced = self.is_misplaced(cache) && self.failed_standbys(now).next().is_some();
+        if can_wait && !is_forced && reason != HostChangeReason::Failover {
+            Method::AwaitStandby
+        } else {
+            Method::Restart
+        }
+    }
+
+    /// Iterates over the hosts on which a standby has recently failed.
+    fn failed_standbys(&self, now: Timestamp) -> impl Iterator<Item = &'a str> + use<'a> {
+        let failures = self.status().placement.standby_failures.iter();
+        let recent = failures.filter(move |failure| now.since(failure.time) < STANDBY_RETRY);
+        recent.map(|failure| failure.cluster.as_str())
+    }
+
+    /// Marks the `candidates` on which a standby has recently failed as unfit, and all of them after too many failures.
+    /// Returns true if there was any.
+    pub(super) fn avoid_failed_standbys(&self, candidates: &mut [Candidate], now: Timestamp) -> bool {
+        let failed = Vec::from_iter(self.failed_standbys(now));
+        let standby = self.spec().epochs.standby();
+        for candidate in candidates {
+            let is_avoided = failed.len() >= MAX_STANDBY_FAILURES || failed.contains(&candidate.cluster.as_str());
+            // A user may have asked for another attempt there.
+            if is_avoided && standby.is_none_or(|standby| standby.cluster != candidate.cluster) {
+                let reason = "it is avoided for ten minutes, because standbys have failed (see the events)";
+                candidate.runtime_problem.get_or_insert((reason, "repair its agent"));
+            }
+        }
+        !failed.is_empty()
+    }
+
+    /// Returns the host of the standby, if that is among the `candidates` that fit.
+    pub(super) fn fitting_standby(&self, candidates: &[Candidate]) -> Option<&'a str> {
+        let cluster = self.spec().epochs.standby()?.cluster.as_str();
+        let fits = candidates.iter().any(|it| it.cluster == cluster && it.fits());
+        fits.then_some(cluster)
     }
 
     /// Returns true if a move was interrupted, so that the fence may already exclude the host.
@@ -131,6 +223,12 @@ impl<'a> Subject<'a> {
         for candidate in &mut candidates {
             // The status shows a loss only after a grace period.
             candidate.online &= cache.session_state(&candidate.cluster).connected;
+
+            // The second host has its slots already, and a standby is no new tenant.
+            if let Some(second) = self.spec().epochs.second().filter(|it| it.cluster == candidate.cluster) {
+                candidate.slots = 0;
+                candidate.unusable &= second.is_leaving;
+            }
         }
         candidates
     }
@@ -206,8 +304,20 @@ pub(super) fn decide(
         return blocked("FailoverStopped", message);
     }
 
+    // A standby is ahead of any other host, unless it would have to restart too.
+    if let Some(standby) = subject.fitting_standby(&candidates)
+        && (reason != HostChangeReason::Move || standby == subject.status().placement.requested_cluster)
+        && subject.method(cache, standby, reason, now) != Method::Restart
+    {
+        let to = standby.to_owned();
+        return Decision::Move { to, reason };
+    }
+
+    let needs_standby = reason == HostChangeReason::Drain && subject.is_serving(cache) && !subject.is_misplaced(cache);
+    let has_failed_standbys = needs_standby && subject.avoid_failed_standbys(&mut candidates, now);
     let best = match target(subject, reason, &candidates) {
         Ok(best) => best.clone(),
+        Err(message) if has_failed_standbys => return blocked(STANDBY_FAILED, message),
         Err(message) if reason == HostChangeReason::Drain => return blocked("DrainBlocked", message),
         Err(message) => return blocked("FailoverBlocked", message),
     };
@@ -227,10 +337,22 @@ pub(super) fn decide(
 }
 
 /// Returns the time at which a delayed move is decided again if nothing changes.
-fn next_check(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Timestamp {
-    let deadlines = [failover_due_at(cache, subject), upgrade_deadline(subject.status())];
+pub(super) fn next_check(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Timestamp {
+    let status = subject.status();
+    let deadlines = [
+        failover_due_at(cache, subject),
+        upgrade_deadline(status),
+        end_of_probe_grace(status),
+    ];
     let ahead = deadlines.into_iter().flatten().filter(|at| *at > now);
     ahead.fold(now.plus(RETRY), Ord::min)
+}
+
+/// Returns the end of [`PROBE_GRACE`], if the API server runs and has stopped responding.
+fn end_of_probe_grace(status: &VciStatus) -> Option<Timestamp> {
+    let is_unhealthy = status.conditions.unmet(READY)?.reason == "Unhealthy";
+    let since = status.placement.failing_since.filter(|_| is_unhealthy)?;
+    Some(since.plus(PROBE_GRACE))
 }
 
 /// Adds the reserved load to `candidates`. If the move `is_paced`, removes those on which too many others start.
@@ -273,24 +395,9 @@ pub(crate) fn expected_by(cache: &ManagementCache, key: &ObjectRef, now: Timesta
 
 /// Keeps the `candidates` that a failing tenant cluster may try next. The error says why it stops, with the remedy.
 fn narrow_after_failure(subject: &Subject<'_>, candidates: &mut Vec<Candidate>, now: Timestamp) -> Result<(), String> {
-    let fits = |candidates: &[Candidate]| choose(&PlacementRequest::default(), candidates).is_ok();
-    let history = &subject.status().placement.history;
-    let failures = health::failures(history, now);
-    let undoable = health::undoable(history);
-    let is_drain = undoable.is_some_and(|change| change.reason == HostChangeReason::Drain);
-
-    let mut origin = candidates.clone();
-    origin.retain_mut(|candidate| {
-        candidate.draining &= !is_drain;
-        undoable.is_some_and(|change| change.from == candidate.cluster)
-    });
-
+    let failures = health::failures(&subject.status().placement.history, now);
     candidates.retain(|c| failures.len() < health::MAX_FAILED_HOSTS && failures.iter().all(|f| f.from != c.cluster));
-    // A drained region is the last resort.
-    if fits(&origin) && !(is_drain && fits(candidates)) {
-        *candidates = origin;
-    }
-    if failures.is_empty() || fits(candidates) {
+    if failures.is_empty() || choose(&PlacementRequest::default(), candidates).is_ok() {
         return Ok(());
     }
 
@@ -326,23 +433,8 @@ fn cause(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Resu
         return Ok(HostChangeReason::Failover);
     }
 
-    if subject.is_misplaced(cache) {
+    if subject.is_misplaced(cache) || cache.is_draining(host) {
         return Ok(HostChangeReason::Drain);
-    }
-    if cache.is_draining(host) {
-        let undone = health::undone_drain(&subject.status().placement.history);
-        let Some((change, until)) = undone.filter(|(_, until)| now < *until && !has_failed) else {
-            return Ok(HostChangeReason::Drain);
-        };
-        return Err(Decision::Blocked {
-            reason: DRAIN_UNDONE,
-            message: format!(
-                "it has returned, because it did not start on cluster {} ({}); repair that and run `hanse move`, or \
-                 wait for the next attempt at {until}",
-                change.from, change.failure
-            ),
-            retry_at: Some(until.min(next_check(cache, subject, now))),
-        });
     }
 
     if !is_due {
@@ -359,26 +451,30 @@ fn cause(cache: &ManagementCache, subject: &Subject<'_>, now: Timestamp) -> Resu
 
 /// Returns the end of the wait for a lost host or a failing control plane, unless failover is disabled.
 fn failover_due_at(cache: &ManagementCache, subject: &Subject<'_>) -> Option<Timestamp> {
-    let session = cache.session_state(subject.host());
     // An invalid policy moves nothing, but is reported after the default wait.
     let rules = subject
         .rules(cache)
         .map_or_else(|_| Rules::default(), |(_, rules)| rules);
     let wait = rules.failover_wait(subject.status().runtime.unwrap_or_default())?;
 
-    if session.connected {
+    if cache.session_state(subject.host()).connected {
         let store_failed_at = cache.groups.failed_at(subject.store.object.spec.group_id());
         return health::due_at(subject.status(), wait, cache.observing_since().max(store_failed_at));
     }
 
-    let due_at = session.since.max(cache.observing_since()).plus(wait);
-    let grace = if cache.has_heard(subject.host()) {
+    let due_at = loss_due_at(cache, subject.host(), wait);
+    Some(lost_before_wake(cache, subject).map_or(due_at, |lost_at| due_at.min(lost_at.plus(wait))))
+}
+
+/// Returns the time at which the agent of `cluster`, which is not connected, has been missing for `wait`.
+pub(super) fn loss_due_at(cache: &ManagementCache, cluster: &str, wait: Duration) -> Timestamp {
+    let since = cache.session_state(cluster).since;
+    let grace = if cache.has_heard(cluster) {
         Duration::ZERO
     } else {
         STARTUP_GRACE
     };
-    let due_at = due_at.max(session.since.plus(grace));
-    Some(lost_before_wake(cache, subject).map_or(due_at, |lost_at| due_at.min(lost_at.plus(wait))))
+    since.max(cache.observing_since()).plus(wait).max(since.plus(grace))
 }
 
 /// Returns the time since which the status of `cluster` has reported it as offline.
@@ -397,7 +493,7 @@ fn lost_before_wake(cache: &ManagementCache, subject: &Subject<'_>) -> Option<Ti
 }
 
 /// Returns true if the coordinator of the cluster's region has lost the agent too, or if the cluster was removed.
-fn is_confirmed_offline(cache: &ManagementCache, cluster: &str) -> bool {
+pub(super) fn is_confirmed_offline(cache: &ManagementCache, cluster: &str) -> bool {
     let key = ObjectRef::cluster_scoped(cluster);
     !cache.clusters.is_unreadable(&key) && cache.clusters.get(&key).is_none_or(|c| !c.object.status.online)
 }
@@ -430,7 +526,7 @@ fn upgrade_deadline(status: &VciStatus) -> Option<Timestamp> {
 /// Returns the time until which the start of a moved control plane holds back other moves, if it still does.
 fn start_deadline(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Option<Timestamp> {
     let (tenant, _) = cache.placed(key)?;
-    let deadline = starting_since(&tenant.object.status)?.plus(START_TIMEOUT);
+    let deadline = Start::of(&tenant.object.status)?.since.plus(START_TIMEOUT);
     (now < deadline).then_some(deadline)
 }
 

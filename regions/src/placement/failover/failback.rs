@@ -1,12 +1,11 @@
 //! Decides when a tenant cluster returns to the requested region that it had to leave.
 //!
 //! Only the loss of a host and a drain set `status.placement.displacedFrom`. A tenant cluster that leaves because its
-//! control plane fails there stays away, so a failback that is undone is not repeated.
+//! control plane fails there stays away.
 
 use hanse_api::Timestamp;
 use hanse_api::fleet::placement::{Candidate, PlacementRequest, Rules, choose};
 use hanse_api::fleet::{HostChange, HostChangeReason};
-use hanse_api::tenants::Phase;
 
 use super::MOVE_REJECTED;
 use super::decision::{Decision, RETRY, Subject, is_upgrading, keep_available};
@@ -60,7 +59,7 @@ pub(super) fn decide(
     let status = subject.status();
     let placement = &status.placement;
     let region = &placement.displaced_from;
-    let is_serving = status.phase == Phase::Ready && cache.session_state(subject.host()).connected;
+    let is_serving = subject.is_serving(cache);
     // A refusal of the failback would hide why a requested move was rejected.
     let is_rejected = refusal(status).is_some_and(|refusal| refusal.reason == MOVE_REJECTED);
     let is_busy = is_rejected || status.is_held_by_restore() || !placement.requested_cluster.is_empty();
@@ -91,6 +90,14 @@ pub(super) fn decide(
         return Decision::Stay(next_due.map(|at| if at > now { at } else { now.plus(RETRY) }));
     }
 
+    if let Some(standby) = subject.fitting_standby(&candidates) {
+        return Decision::Move {
+            to: standby.to_owned(),
+            reason: HostChangeReason::Move,
+        };
+    }
+
+    subject.avoid_failed_standbys(&mut candidates, now);
     let any = PlacementRequest::default();
     if let Err(error) = choose(&any, &candidates) {
         return Decision::Blocked {

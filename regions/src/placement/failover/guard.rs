@@ -52,7 +52,7 @@ pub(super) fn plan_guarded(
         };
         let message = format!("it stays on cluster {}, because {why}", subject.host());
         let mut plan = if subject.is_fenced() {
-            plan_reinstatement(cache, subject)
+            plan_reinstatement(cache, subject, now)
         } else {
             plan_refusal(subject, Condition::no(RELOCATED, reason, message), now)
         };

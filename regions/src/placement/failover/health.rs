@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hanse_api::access::Owner;
-use hanse_api::fleet::{HostChange, HostChangeReason};
+use hanse_api::fleet::HostChange;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::ObjectRef;
@@ -15,15 +15,13 @@ use crate::cache::ManagementCache;
 use crate::tenants::conditions::READY;
 
 /// Shortest wait for a control plane that has failed. Its host needs that long to restart it.
-const MIN_FAILURE_WAIT: Duration = Duration::from_secs(60);
+pub(super) const MIN_FAILURE_WAIT: Duration = Duration::from_secs(60);
 /// Shortest wait for one that is starting, which may pull images, and for a vCluster, whose move restarts its pods.
-const MIN_START_WAIT: Duration = Duration::from_secs(300);
+pub(super) const MIN_START_WAIT: Duration = Duration::from_secs(300);
 /// Number of hosts that a tenant cluster may leave because it fails there.
 pub(super) const MAX_FAILED_HOSTS: usize = 3;
 /// Time for which a failure still counts although the tenant cluster has been ready since.
 const FAILURE_RETENTION: Duration = Duration::from_secs(3600);
-/// Time after which a drain that was undone is tried again. Each attempt is an outage.
-const DRAIN_RETRY: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the time from which a failing tenant cluster may move. No wait begins before `trusted_since`.
 pub(super) fn due_at(status: &VciStatus, policy_wait: Duration, trusted_since: Timestamp) -> Option<Timestamp> {
@@ -131,20 +129,6 @@ fn failed_tenants(cache: &ManagementCache) -> impl Iterator<Item = (&ObjectRef, 
     keys.filter_map(|key| Some((key, cache.tenants.object(key)?)))
 }
 
-/// Returns the move or drain to undo: one that has left a working host, and has not been undone yet.
-pub(super) fn undoable(history: &[HostChange]) -> Option<&HostChange> {
-    let mut open = unsuccessful(history).take_while(|change| !change.rollback);
-    let planned = open.find(|change| change.reason != HostChangeReason::Failover)?;
-    planned.failure.is_empty().then_some(planned)
-}
-
-/// Returns the change that has undone a drain, and the time until which the drain leaves the tenant cluster alone.
-pub(super) fn undone_drain(history: &[HostChange]) -> Option<(&HostChange, Timestamp)> {
-    let (latest, earlier) = history.split_last().filter(|(latest, _)| latest.rollback)?;
-    let was_drain = undoable(earlier)?.reason == HostChangeReason::Drain;
-    was_drain.then_some((latest, latest.moved_at?.plus(DRAIN_RETRY)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -171,33 +155,24 @@ mod tests {
     }
 
     #[test]
-    fn history_tells_which_failures_count_and_what_to_undo() {
+    fn history_tells_which_failures_count() {
         let now = START.plus(FAILURE_RETENTION);
-        for (changes, failed, can_undo) in [
-            ("failed ready, failed ready", 2, false),
-            ("old failed, old failed", 2, false),
-            ("old failed, old failed ready, failed", 1, false),
-            ("move, failed", 1, true),
-            ("move ready", 0, false),
-            ("move asleep", 0, false),
-            ("move failed", 1, false),
-            ("move, failed rollback, failed", 2, false),
+        for (changes, failed) in [
+            ("failed ready, failed ready", 2),
+            ("old failed, old failed", 2),
+            ("old failed, old failed ready, failed", 1),
+            ("old failed asleep, moved", 0),
+            ("moved, failed", 1),
+            ("moved ready", 0),
         ] {
             let history = Vec::from_iter(changes.split(',').map(|words| HostChange {
-                reason: if words.contains("move") {
-                    HostChangeReason::Move
-                } else {
-                    HostChangeReason::Failover
-                },
                 moved_at: Some(if words.contains("old") { START } else { now }),
                 ready_at: words.contains("ready").then_some(now),
                 asleep: words.contains("asleep"),
                 failure: words.matches("failed").collect(),
-                rollback: words.contains("rollback"),
                 ..HostChange::default()
             }));
-            let found = (failures(&history, now).len(), undoable(&history).is_some());
-            assert_eq!(found, (failed, can_undo), "{changes}");
+            assert_eq!(failures(&history, now).len(), failed, "{changes}");
         }
     }
 }

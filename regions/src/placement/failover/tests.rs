@@ -26,7 +26,7 @@ use crate::testing::{Fixture, START, tenant_ref, vci};
 use hanse_fakes::LinkState;
 
 /// Returns three regions with a ready tenant cluster `demo` in `region`, and its UID. `ap-1` has the fleet lease.
-async fn tenant_in(region: &str) -> (Simulation, String) {
+pub(super) async fn tenant_in(region: &str) -> (Simulation, String) {
     let sim = Simulation::three_regions().await;
     sim.create_vci("demo", Some(region)).await;
     sim.run_until_quiet().await;
@@ -35,11 +35,11 @@ async fn tenant_in(region: &str) -> (Simulation, String) {
     (sim, uid)
 }
 
-async fn advance(sim: &Simulation, seconds: u64) {
+pub(super) async fn advance(sim: &Simulation, seconds: u64) {
     sim.advance(Duration::from_secs(seconds)).await;
 }
 
-async fn status(sim: &Simulation) -> VciStatus {
+pub(super) async fn status(sim: &Simulation) -> VciStatus {
     sim.vci("demo").await.unwrap().status
 }
 
@@ -54,29 +54,29 @@ async fn host(sim: &Simulation) -> String {
     format!("{} {}", store.cluster, store.epochs.current())
 }
 
-async fn refusal_reason(sim: &Simulation) -> String {
+pub(super) async fn refusal_reason(sim: &Simulation) -> String {
     refusal(&status(sim).await)
         .map(|c| c.reason.clone())
         .unwrap_or_default()
 }
 
-async fn edit_tenant(sim: &Simulation, change: impl FnOnce(&mut Value)) {
+pub(super) async fn edit_tenant(sim: &Simulation, change: impl FnOnce(&mut Value)) {
     sim.edit(tenant_ref("demo").key(VIRTUAL_CLUSTER_INSTANCES), change)
         .await;
 }
 
-async fn request_move(sim: &Simulation, to: &str) {
+pub(super) async fn request_move(sim: &Simulation, to: &str) {
     edit_tenant(sim, |vci| vci["status"]["placement"]["requestedCluster"] = to.into()).await;
 }
 
-async fn set_capacity(sim: &Simulation, cluster: &str, capacity: usize) {
+pub(super) async fn set_capacity(sim: &Simulation, cluster: &str, capacity: usize) {
     sim.edit(ObjectRef::cluster_scoped(cluster).key(CLUSTERS), |cluster| {
         cluster["spec"]["limits"][CLUSTER_TENANTS.name] = capacity.to_string().into();
     })
     .await;
 }
 
-async fn set_drain(sim: &Simulation, region: &str, drain: bool) {
+pub(super) async fn set_drain(sim: &Simulation, region: &str, drain: bool) {
     let key = ObjectRef::cluster_scoped(region).key(REGIONS);
     sim.edit(key, |region| region["spec"]["drain"] = drain.into()).await;
 }
@@ -242,10 +242,11 @@ async fn mass_moves_respect_capacity_and_only_planned_ones_are_paced() {
         }
         advance(&sim, 20).await;
         let early = if is_planned { 0 } else { 2 };
-        assert_eq!(
-            ["ap", "eu", "us"].map(|c| tenants_on(&sim, c)),
-            [1, MAX_STARTS_PER_HOST + early, 3 - early]
-        );
+        let starting = sim.agents["eu"].last_intent().unwrap().tenants;
+        assert_eq!(starting.len(), MAX_STARTS_PER_HOST + early);
+        // In a drain, they stay until their standbys are ready.
+        let left = if is_planned { MAX_STARTS_PER_HOST + 3 } else { 1 };
+        assert_eq!(["ap", "us"].map(|c| tenants_on(&sim, c)), [1, left]);
         let plans = || {
             let all = sim.status();
             all.iter()
@@ -375,9 +376,11 @@ async fn sleeping_tenant_leaves_a_lost_host_when_it_wakes_and_a_deleted_one_stay
 }
 
 #[tokio::test]
-async fn moved_tenant_is_ready_only_when_its_new_host_says_so() {
-    let (sim, _) = tenant_in("us").await;
-    *sim.agents["us"].behaviour.lock() = AgentBehaviour::NeverStops;
+async fn restarted_tenant_is_ready_only_when_its_new_host_says_so() {
+    // The last report of the lost host says that it is ready.
+    let (mut sim, _) = tenant_in("us").await;
+    sim.cluster_offline("us");
+    advance(&sim, 2).await;
     *sim.agents["eu"].behaviour.lock() = AgentBehaviour::Slow;
     request_move(&sim, "eu").await;
     sim.run_until_quiet().await;
@@ -437,8 +440,10 @@ async fn abandoned_move_gives_the_new_epoch_to_the_same_host() {
 }
 
 #[tokio::test]
-async fn move_is_completed_if_its_server_dies_after_the_fence() {
+async fn restart_is_completed_if_its_server_dies_after_the_fence() {
     let (mut sim, uid) = tenant_in("us").await;
+    set_agents(&sim, &["us"], AgentBehaviour::Slow);
+    sim.run_until_quiet().await;
     sim.nodes["ap-1"].management.fail_after(1);
     request_move(&sim, "eu").await;
     advance(&sim, 2).await;
@@ -552,7 +557,7 @@ async fn connected_agent_without_a_leader_to_report_changes_nothing() {
     assert_eq!((status(&sim).await, sim.cluster("us").await.status), before);
 }
 
-fn set_agents(sim: &Simulation, clusters: &[&str], behaviour: AgentBehaviour) {
+pub(super) fn set_agents(sim: &Simulation, clusters: &[&str], behaviour: AgentBehaviour) {
     for cluster in clusters {
         *sim.agents[*cluster].behaviour.lock() = behaviour;
     }
@@ -596,37 +601,27 @@ async fn tenant_that_never_starts_does_not_tour_all_hosts() {
 }
 
 #[tokio::test]
-async fn move_and_drain_are_undone_if_the_tenant_does_not_start() {
+async fn tenant_that_fails_does_not_hold_up_a_drain() {
     let (sim, _) = tenant_in("us").await;
-    set_agents(&sim, &["ap", "eu"], AgentBehaviour::Failing);
-    request_move(&sim, "eu").await;
-    advance(&sim, 70).await;
-    assert_eq!(host(&sim).await, "us 3");
-    set_drain(&sim, "us", true).await;
-    advance(&sim, 80).await;
-    assert_eq!(host(&sim).await, "us 5");
-    assert_eq!(refusal_reason(&sim).await, "DrainUndone");
-    // A tenant that fails at home too has nothing to return to, and does not hold up the drain.
     set_agents(&sim, &["us"], AgentBehaviour::Failing);
-    advance(&sim, 140).await;
-    assert_eq!(host(&sim).await, "ap 6");
+    sim.run_until_quiet().await;
+    set_drain(&sim, "us", true).await;
+    sim.run_until_quiet().await;
+    assert_eq!(host(&sim).await, "ap 2");
+    assert!(!status(&sim).await.placement.history[0].promoted);
 }
 
 #[tokio::test]
-async fn move_is_undone_on_request_without_its_target_if_failover_is_off() {
+async fn tenant_leaves_a_lost_host_on_request_if_failover_is_off() {
     let (mut sim, _) = tenant_in("us").await;
-    sim.set_project_policy(json!({ "failover": { "enabled": false } }))
-        .await;
-    set_agents(&sim, &["eu"], AgentBehaviour::Failing);
+    sim.disable_failover().await;
+    sim.cluster_offline("us");
+    advance(&sim, 15).await;
+    assert_eq!(host(&sim).await, "us 1");
+
     request_move(&sim, "eu").await;
     advance(&sim, 5).await;
-    sim.cluster_offline("eu");
-    advance(&sim, 15).await;
     assert_eq!(host(&sim).await, "eu 2");
-
-    request_move(&sim, "us").await;
-    advance(&sim, 5).await;
-    assert_eq!(host(&sim).await, "us 3");
     assert_eq!(status(&sim).await.phase, Phase::Ready);
 }
 
@@ -746,7 +741,7 @@ async fn tenant_returns_once_its_region_has_been_healthy_without_a_break() {
 }
 
 #[tokio::test]
-async fn failback_loses_nothing_undoes_no_move_and_is_not_repeated() {
+async fn failback_loses_nothing_and_undoes_no_move() {
     for (case, expected) in [
         ("off", "ap 2"),
         ("no server", "ap 2"),
@@ -754,7 +749,7 @@ async fn failback_loses_nothing_undoes_no_move_and_is_not_repeated() {
         ("full", "ap 2 FailbackBlocked"),
         ("volume", "ap 2 FailbackBlocked"),
         ("job", "ap 2 FailbackBlocked"),
-        ("failing", "ap 4"),
+        ("failing", "ap 2 FailbackBlocked"),
     ] {
         let (mut sim, uid) = displaced(case != "off").await;
         if ["volume", "job"].contains(&case) {

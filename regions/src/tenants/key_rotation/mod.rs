@@ -1,9 +1,10 @@
 //! The `key_rotation` controller: replaces a tenant's CA, its key for service account tokens, and the key with which it
 //! encrypts Secrets (docs/design/keys.md#the-keys-of-tenants).
 //!
-//! **Flow.** New keys are first only trusted, and then also sign and encrypt. The agent confirms each of these steps.
-//! The controller then rewrites the stored Secrets, and deletes the previous encryption key. It retires the previous CA
-//! and signing key once the agent has renewed what they signed. `planner` decides, and `steps` commits.
+//! **Flow.** New keys are first only trusted, and then also sign and encrypt. The agents of all hosts confirm each of
+//! these steps. The controller then rewrites the stored Secrets, and deletes the previous encryption key. It retires
+//! the previous CA and signing key once the primary's agent has renewed what they signed. `planner` decides, and
+//! `steps` commits.
 //!
 //! The management group writes the keys. The registry that runs the tenant records the confirmations, so a regional
 //! tenant stays with its region throughout.
@@ -13,7 +14,7 @@
 //! change while a snapshot is being restored. New keys that are compromised before they sign never do. If they
 //! already sign, another rotation follows, and both share one deadline.
 //!
-//! **Assumptions.** An agent confirms keys only when every API server of the tenant has them. A `RevokedKey` is written
+//! **Assumptions.** An agent confirms keys only when every API server on its host has them. A `RevokedKey` is written
 //! after its server has stopped receiving the log, and is never deleted.
 
 mod planner;
@@ -28,7 +29,6 @@ pub(crate) use steps::{first_credentials, first_key, read_revocations};
 use self::planner::{Action, Decision, Subject};
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_api::fleet::intent::TenantReport;
 use hanse_api::fleet::{RevokedKeySpec, TenantStore, TenantStoreSpec};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::encryption::PROVIDER_CONFIG_FLAG;
@@ -80,7 +80,7 @@ impl Reconciler for KeyRotation {
             }
             Change::Cluster(cluster) => cache.hosted_by(cluster).map(|(key, _)| key.clone()).collect(),
             Change::Observation(cluster) => {
-                let active = cache.active_on(cluster);
+                let active = cache.active_on(cluster).chain(cache.second_on(cluster));
                 let waiting = active.filter(|(_, store)| store.object.spec.keys.rotation.is_some());
                 waiting.map(|(key, _)| key.clone()).collect()
             }
@@ -99,11 +99,13 @@ impl Reconciler for KeyRotation {
         };
         let tenant = cached.object.as_ref();
         let store = &store.spec;
+        let second = store.epochs.second();
 
         let subject = Subject {
             store,
             status: &tenant.status,
-            report: report(cache, store),
+            report: cache.report_of(store, &store.cluster),
+            second_report: second.and_then(|second| cache.report_of(store, &second.cluster)),
             revocations: writes_keys(cache).then(|| revocations(cache, tenant, store)),
             is_home: cache.reconciles(key),
             is_available: has_reported(cache, &store.cluster) && !cache.groups.is_down(store.group_id()),
@@ -159,8 +161,9 @@ fn agent_revocations(cache: &ManagementCache, cluster: &str) -> RevocationCount 
 }
 
 fn revocations(cache: &ManagementCache, tenant: &VirtualClusterInstance, store: &TenantStoreSpec) -> Revocations {
-    let hosts = store.key_holders().map(|it| &it.cluster).chain([&store.cluster]);
-    let agents = hosts.map(|cluster| (cluster.clone(), agent_revocations(cache, cluster)));
+    let holders = store.key_holders().map(|it| it.cluster.as_str());
+    let hosts = holders.chain(store.hosts().map(|host| host.cluster));
+    let agents = hosts.map(|cluster| (cluster.to_owned(), agent_revocations(cache, cluster)));
     Revocations {
         agents: agents.collect(),
         servers: RevokedKeySpec::count(cache.revoked_keys.iter().map(|(_, key)| &key.object.spec)),
@@ -178,11 +181,4 @@ pub(crate) fn can_encrypt(cache: &ManagementCache, tenant: &VirtualClusterInstan
     let values = &definition(tenant).helm_release.values;
     let has_own = tenant.status.helm.is_some() && values.contains(PROVIDER_CONFIG_FLAG);
     has_reported(cache, cluster) && !is_external(tenant) && !tenant.status.has_state_in_cluster() && !has_own
-}
-
-/// Returns the report of the tenant's host, if it is about the current host epoch.
-fn report<'a>(cache: &'a ManagementCache, store: &TenantStoreSpec) -> Option<&'a TenantReport> {
-    let observation = cache.observations.get_by_name(&store.cluster)?;
-    let report = observation.object.spec.tenant(&store.tenant)?;
-    (report.epoch == store.epochs.current()).then_some(report)
 }

@@ -28,6 +28,8 @@ pub(super) struct Subject<'a> {
     pub(super) status: &'a VciStatus,
     /// The report of its host, at the current host epoch.
     pub(super) report: Option<&'a TenantReport>,
+    /// The report of its standby or its leaving host, at the epoch of that one.
+    pub(super) second_report: Option<&'a TenantReport>,
     /// Present in the management group, which alone writes the keys.
     pub(super) revocations: Option<Revocations>,
     /// True in the registry that runs the tenant, which records the confirmations.
@@ -54,7 +56,7 @@ pub(super) enum Action {
     Start(NewKeys),
     /// Answers requests with the credentials that do not sign yet. The longer grace period applies.
     Join(CredentialRequests),
-    /// Records that the agent has confirmed the keys.
+    /// Records that the agents of all hosts have confirmed the keys.
     Confirm,
     /// Confirms the keys of a tenant cluster that is asleep.
     ConfirmAsleep,
@@ -173,9 +175,9 @@ fn confirmation(subject: &Subject<'_>) -> Option<Decision> {
         }
         _ if is_confirmed(store) => None,
         phase => {
-            let reported = subject.report.and_then(|report| report.keys.as_ref());
-            if reported.is_some_and(|keys| keys.digest == store.keys.version) {
-                return Some(Decision::Act("its API server has the keys", Action::Confirm));
+            let has_keys = |report: Option<&TenantReport>| report.is_some_and(|it| it.has_keys(&store.keys.version));
+            if has_keys(subject.report) && (store.epochs.second().is_none() || has_keys(subject.second_report)) {
+                return Some(Decision::Act("its API servers have the keys", Action::Confirm));
             }
 
             // Only its agent can tell whether a vCluster has an encryption configuration of its own.
@@ -241,13 +243,15 @@ fn start(subject: &Subject<'_>, revocations: &Revocations, now: Timestamp) -> De
     let handled = keys.encryption.as_ref().map_or(0, |key| key.request);
     let key_request = subject.status.requested_key_rotation.max(handled);
 
+    let holder = |cluster: &str| KeyHolder {
+        cluster: cluster.to_owned(),
+        revocations: revocations.of_agent(cluster).total,
+        epoch: store.epochs.highest(),
+    };
     let replace_all = |grace_period_seconds| {
         let mut credentials = Credentials {
-            first_holder: KeyHolder {
-                cluster: store.cluster.clone(),
-                revocations: revocations.of_agent(&store.cluster).total,
-                epoch: store.epochs.current(),
-            },
+            first_holder: holder(&store.cluster),
+            second_holder: store.epochs.second().map(|second| holder(&second.cluster)),
             removed_servers: revocations.servers.total,
             grace_period_seconds,
             ..Credentials::default()
@@ -326,6 +330,9 @@ mod tests {
         store.confirmed_keys = if has("confirmed") { "v" } else { "" }.into();
         store.renewed_serial = number("renewed");
         store.issuer = "public".into();
+        if has("standby") {
+            store.add_standby("us", 0, START);
+        }
         store.keys.previous = has("public").then(Credentials::default);
 
         let newest = &mut store.keys.newest;
@@ -367,6 +374,7 @@ mod tests {
             store: &store,
             status: &status,
             report: Some(&report),
+            second_report: has("standby-has-keys").then_some(&report),
             revocations: (!has("in-region")).then_some(revocations),
             is_home: !has("delegated"),
             is_available: !has("down"),
@@ -398,6 +406,8 @@ mod tests {
             (None, "request clear in-cluster", "start None Some(0)"),
             (None, "request in-region", "idle"),
             (None, "key-request", "start Some(1) None"),
+            (Some(Activating), "has-keys standby", "idle"),
+            (Some(Activating), "has-keys standby standby-has-keys", "Confirm"),
             (None, "key-request clear in-cluster", "wait 840 h"),
             (None, "clear", "start Some(0) None"),
             (None, "expiring", "start Some(0) Some(30)"),

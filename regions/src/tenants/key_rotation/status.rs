@@ -23,7 +23,7 @@ pub(crate) fn observe(cache: &ManagementCache, store: &TenantStoreSpec, tenant: 
         ..keys.newest.status.clone()
     }));
 
-    let report = super::report(cache, store);
+    let report = cache.report_of(store, &store.cluster);
     let reported = report.and_then(|report| report.keys.as_ref());
     let failure = reported.map(|keys| &keys.error).filter(|error| !error.is_empty());
     let has_grace = keys.previous.is_some() && keys.newest.grace_period_seconds > 0 && keys.compromise().is_none();
@@ -61,6 +61,9 @@ fn describe(store: &TenantStoreSpec, rotation: &Rotation, report: Option<&Tenant
         _ if status.sleep.is_stopped() => "replacing its keys while it sleeps",
         _ if !status.online => "waiting for its API server to run; if its host is lost, continue with `hanse move`",
         RotationPhase::Renewing => return describe_renewal(store, report),
+        _ if store.epochs.second().is_some() && report.is_some_and(|it| it.has_keys(&store.keys.version)) => {
+            "waiting for the API server of its standby"
+        }
         RotationPhase::Distributing => "giving the new keys to its API server",
         RotationPhase::Activating => "switching its API server to the new keys",
         RotationPhase::Retiring => "removing the previous keys from its API server",

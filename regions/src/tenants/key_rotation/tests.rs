@@ -171,6 +171,27 @@ async fn revoking_a_former_host_replaces_all_keys_and_another_host_none() {
 }
 
 #[tokio::test]
+async fn revoking_a_standby_replaces_it_and_the_keys_once() {
+    let sim = Simulation::three_regions().await;
+    sim.set_project_policy(serde_json::json!({ "standby": true })).await;
+    sim.create_vci("demo", Some("eu")).await;
+    sim.run_until_quiet().await;
+
+    // The second standby has the keys that replace those of the first.
+    for (cluster, serial) in [("ap", 1), ("us", 2)] {
+        let store = sim.store("demo").await.unwrap().spec;
+        assert_eq!(store.epochs.standby().unwrap().cluster, cluster);
+
+        revoke(&sim, cluster).await;
+        sim.advance(MINUTE).await;
+        let store = sim.store("demo").await.unwrap().spec;
+        assert_eq!(store.keys.newest.serial, serial);
+        assert!(store.keys.rotation.is_none() && store.host(cluster).is_none());
+        assert_eq!(store.epochs.current(), 1);
+    }
+}
+
+#[tokio::test]
 async fn compromise_during_a_rotation_replaces_its_new_keys_too() {
     let sim = Simulation::three_regions().await;
     let request = async |requests: serde_json::Value| {
