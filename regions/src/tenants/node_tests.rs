@@ -527,6 +527,26 @@ async fn calls_of_an_earlier_host_and_oversized_reports_are_rejected() {
 }
 
 #[tokio::test]
+async fn standby_follows_the_intent_but_reports_no_nodes() {
+    let world = World::new(in_cloud(), &["eu", "us"]).await;
+    let ask = |tenant: &mut Value| tenant["spec"]["standby"] = true.into();
+    world.edit(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("eu"), ask).await;
+    world.sim.run_until_quiet().await;
+
+    let store = world.sim.store("eu").await.unwrap().spec;
+    let standby = Caller {
+        epoch: store.epochs.standby().unwrap().epoch,
+        ..world.caller("eu").await.unwrap()
+    };
+    let calls = world.sim.nodes["eu-1"].regions.nodes().calls();
+    assert!(calls.watch(standby.clone()).is_ok());
+    assert!(matches!(
+        calls.report(&standby, b"{}", true).await,
+        Err(CallError::NotHost)
+    ));
+}
+
+#[tokio::test]
 async fn changing_report_is_not_written_and_yields_to_one_that_another_server_stores() {
     let world = World::new(in_cloud(), &["eu", "us"]).await;
     let key = tenant_ref("eu").key(NODE_OBSERVATIONS);

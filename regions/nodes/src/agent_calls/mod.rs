@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
-use hanse_api::fleet::RegionLease;
+use hanse_api::fleet::{RegionLease, TenantStore};
 use hanse_api::kinds::{NODE_OBSERVATIONS, TENANT_STORES};
 use hanse_api::nodes::intent::NodesIntent;
 use hanse_api::nodes::pool::MAX_NODES;
 use hanse_api::nodes::report::{MAX_REPORT_BYTES, MAX_SHAPES, NodeObservation, NodesReport};
 use hanse_base::clock::{SharedClock, timeout};
-use hanse_controller::{COMMIT_TIMEOUT, Changes, ObjectRef, SharedCache};
+use hanse_controller::{COMMIT_TIMEOUT, CachedObject, Changes, ObjectRef, SharedCache};
 use hanse_crypto::seal::Sealer;
 use hanse_state::objects::{ObjectError, Objects, Op};
 use parking_lot::Mutex;
@@ -51,15 +51,23 @@ impl Caller {
         ObjectRef::new(&self.namespace, &self.name)
     }
 
-    /// Returns the revision of the `TenantStore`, if the caller hosts this tenant cluster and it has private nodes.
-    fn host_revision(&self, cache: &NodesCache) -> Option<i64> {
+    /// Returns the `TenantStore`, if the tenant cluster has private nodes and the caller is one of its hosts. A standby
+    /// needs the intent too, because its API server connects to the nodes.
+    fn store<'a>(&self, cache: &'a NodesCache) -> Option<&'a CachedObject<TenantStore>> {
         let tenant = cache.tenant(&self.key())?;
-        let host = cache.host(&self.key())?;
+        let store = cache.host(&self.key())?;
         if !cache.reconciles(&self.key()) {
             return None;
         }
-        let is_host = host.object.spec.tenant == self.tenant && host.object.spec.epochs.current() == self.epoch;
-        (is_host && tenant.private_nodes.is_some() && !tenant.is_deleted).then_some(host.revision)
+        let spec = &store.object.spec;
+        let is_host = spec.tenant == self.tenant && spec.hosts().any(|host| host.epoch == self.epoch);
+        (is_host && tenant.private_nodes.is_some() && !tenant.is_deleted).then_some(store)
+    }
+
+    /// Returns the revision of [`Self::store`], if the caller is the current host. Only that one reports nodes.
+    fn host_revision(&self, cache: &NodesCache) -> Option<i64> {
+        let store = self.store(cache)?;
+        (store.object.spec.epochs.current() == self.epoch).then_some(store.revision)
     }
 }
 
@@ -260,14 +268,14 @@ impl AgentCalls {
         Ok(Receipt { coordinator, dropped })
     }
 
-    /// Streams the intent as lines of JSON, at first and after each change. The stream ends if the tenant cluster
-    /// moves, or if this server drains or is cut off. The agent then calls again, on any server.
+    /// Streams the intent as lines of JSON, at first and after each change. The stream ends if the caller is no longer
+    /// a host, or if this server drains or is cut off. The agent then calls again, on any server.
     ///
     /// # Errors
     ///
-    /// Returns an error if the caller is not the host.
+    /// Returns an error if the caller is neither the host nor the second host.
     pub fn watch(self: &Arc<Self>, caller: Caller) -> Result<BoxStream<'static, Bytes>, CallError> {
-        if !self.is_current() || self.cache.read(|cache| caller.host_revision(cache)).is_none() {
+        if !self.is_current() || self.cache.read(|cache| caller.store(cache).is_none()) {
             return Err(CallError::NotHost);
         }
         let subscription = Subscription {
@@ -341,7 +349,7 @@ impl Subscription {
 
             let mut derived = None;
             let deriving = calls.cache.wait_until(|cache| {
-                if cache.is_settled() && self.caller.host_revision(cache).is_some() {
+                if cache.is_settled() && self.caller.store(cache).is_some() {
                     derived = intent::derive(cache, &key, &calls.sealer).map(|intent| (intent, cache.revision()));
                 }
                 cache.is_settled()
