@@ -43,6 +43,8 @@ use hanse_api::meta::Condition;
 use hanse_api::name::project_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::{Conditions, Timestamp};
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
@@ -244,6 +246,7 @@ async fn change_hosts(ctx: &StepCtx, step: &Step, change: &HostsChange) -> Resul
     let store = match change {
         HostsChange::Restart(store) => return fence(ctx, step, store).await,
         HostsChange::Write(store) => store,
+        HostsChange::Release(store) if is_planted(Bug::UnfencedPromotion) => store,
         HostsChange::Release(store) => {
             let spec = &store.object.spec;
             let fenced = ctx.tenants.set_fence(&spec.tenant, spec.epochs.fence()).await;

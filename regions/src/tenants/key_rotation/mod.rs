@@ -35,6 +35,8 @@ use hanse_api::tenants::encryption::PROVIDER_CONFIG_FLAG;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::rotation::{RevocationCount, Revocations};
 use hanse_api::tenants::virtual_cluster_instance::definition;
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 use hanse_controller::{
     CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, TENANT_RESYNC_INTERVAL,
 };
@@ -163,6 +165,7 @@ fn agent_revocations(cache: &ManagementCache, cluster: &str) -> RevocationCount 
 fn revocations(cache: &ManagementCache, tenant: &VirtualClusterInstance, store: &TenantStoreSpec) -> Revocations {
     let holders = store.key_holders().map(|it| it.cluster.as_str());
     let hosts = holders.chain(store.hosts().map(|host| host.cluster));
+    let hosts = hosts.filter(|cluster| *cluster == store.cluster || !is_planted(Bug::UnrotatedStandbyKeys));
     let agents = hosts.map(|cluster| (cluster.to_owned(), agent_revocations(cache, cluster)));
     Revocations {
         agents: agents.collect(),

@@ -24,7 +24,8 @@ use crate::mvcc::{ApplyError, Shared, alarm, audit, ownership, validate};
 use crate::pb::CommandResult;
 use crate::pb::command::{self, command::Op};
 use crate::pb::{self, Command};
-use hanse_base::fault_injection::journal;
+use hanse_base::fault_injection::{Bug, journal};
+use hanse_base::simulation::is_planted;
 use hanse_meta::HostFence;
 use hanse_meta::audit::Head;
 use leases::LeaseDeadline;
@@ -239,7 +240,11 @@ impl Stage {
                 fence: space.fence().epoch,
             }));
         }
-        space.raise_fence(fence);
+        if is_planted(Bug::UnfencedStandby) {
+            space.raise_fence(HostFence::at(fence.epoch));
+        } else {
+            space.raise_fence(fence);
+        }
         self.write_space_record(space);
         Ok(CommandResult::Revision(self.revision))
     }
