@@ -132,7 +132,7 @@ impl FromStr for Entry {
         let tenant = SLOTS.into_iter().find(|slot| slot.to_string() == tenant);
         Ok(Self {
             wait,
-            action: Action::named(action).context("unknown action; see the lists in fleet/operations.rs")?,
+            action: Action::named(action).context("unknown action; see the lists in fleet/operations/mod.rs")?,
             target: targets
                 .find(|target| target.name() == server)
                 .context("unknown server; use eu, us, ap, home, away, writer or fleet")?,
