@@ -10,7 +10,7 @@ use anyhow::Result;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_agent::intent_store::{AcceptOutcome, IntentStore};
-use hanse_api::fleet::intent::{AgentReport, ApplyResult, TenantIntent, TenantReport, TenantState};
+use hanse_api::fleet::intent::{AgentReport, ApplyResult, TenantIntent, TenantReport, TenantState, UpgradeStage};
 use hanse_server::simulated::Endpoints;
 use hanse_tunnel::{AgentEvents, AgentHub as _, Body, RequestHead, Settings, Target, UpgradeOutcome, empty_body};
 use std::collections::{BTreeMap, BTreeSet};
@@ -147,10 +147,11 @@ fn record_intent(agent: &mut Agent) {
     agent.received_keys.extend(keys);
 }
 
-/// Starts and stops control planes.
+/// Starts and stops control planes, and changes their roles.
 fn follow_intent(index: usize) {
     let cluster = CLUSTERS[index].name;
-    agent(index, |agent| {
+    fleet(|fleet| {
+        let agent = &mut fleet.agents[index];
         let intent = agent.intents.last().filter(|_| !agent.is_stopped());
         let desired = intent.map_or(&[][..], |intent| &intent.tenants);
 
@@ -172,6 +173,17 @@ fn follow_intent(index: usize) {
         });
 
         for tenant in desired.iter().filter(|tenant| tenant.pki.is_some()) {
+            let role = tenant.role;
+            let previous_role = agent.control_planes.get(&tenant.tenant).map(|it| it.intent.role);
+            if previous_role != Some(role) {
+                let epoch = tenant.epoch;
+                tracing::info!(epoch, "{cluster} is {role:?} for {}/{}", tenant.project, tenant.name);
+                if role.runs_controllers() {
+                    let name = (tenant.project.clone(), tenant.name.clone());
+                    fleet.homes.insert(name, CLUSTERS[index].region);
+                }
+            }
+
             let entry = agent.control_planes.entry(tenant.tenant.clone());
             let running = entry.or_insert_with(|| start_control_plane(index, tenant));
             if running.intent != *tenant {
@@ -197,6 +209,7 @@ fn start_control_plane(index: usize, tenant: &TenantIntent) -> ControlPlane {
     ControlPlane {
         intent: tenant.clone(),
         wrote_at: None,
+        requests: Arc::default(),
         task: spawn_local(running).abort_handle(),
     }
 }
@@ -217,9 +230,12 @@ fn tenant_report(control_plane: &ControlPlane) -> TenantReport {
         ..ApplyResult::default()
     };
     let has_started = state != TenantState::Starting;
+    let has_controllers = has_started && intent.role.runs_controllers();
     TenantReport {
         tenant: intent.tenant.clone(),
         epoch: intent.epoch,
+        role: intent.role,
+        drained: control_plane.is_drained(),
         state,
         kubernetes_version: format!("v{}", control_plane.release()),
         config_digest: if has_started {
@@ -227,9 +243,10 @@ fn tenant_report(control_plane: &ControlPlane) -> TenantReport {
         } else {
             String::new()
         },
-        objects: Some(objects).filter(|objects| has_started && !objects.digest.is_empty()),
+        upgrade: intent.holds_controllers.then_some(UpgradeStage::Verifying),
+        objects: Some(objects).filter(|objects| has_controllers && !objects.digest.is_empty()),
         keys: intent.confirm_keys().filter(|_| has_started),
-        renewal: intent.renewal(None).filter(|_| has_started),
+        renewal: intent.renewal(None).filter(|_| has_controllers),
         ..TenantReport::default()
     }
 }
@@ -274,7 +291,8 @@ async fn keep_reporting(index: usize, is_regional: bool) {
     loop {
         sleep(2 * POLL_INTERVAL).await;
         let current = agent(index, |agent| {
-            let states = Vec::from_iter(agent.control_planes.values().map(state_of));
+            let control_planes = agent.control_planes.values();
+            let states = Vec::from_iter(control_planes.map(|running| (state_of(running), running.is_drained())));
             (!agent.is_stopped()).then_some((agent.accepted, states))
         });
         if current.is_none() || current == reported && step_start() < reported_at + REPORT_INTERVAL {

@@ -1,7 +1,8 @@
 //! The invariants of `docs/ARCHITECTURE.md` that must hold at all times, judged by what clients and fakes have seen.
 
-use super::state::{AcknowledgedWrite, CLOUD_MACHINES, Fleet, OWNER_PODS, Owner, PROJECT_MACHINES, PROJECT_PODS};
+use super::state::{CLOUD_MACHINES, Fleet, OWNER_PODS, Owner, PROJECT_MACHINES, PROJECT_PODS, Writes};
 use crate::world::step_start;
+use hanse_api::fleet::HostRole;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,31 +11,70 @@ use std::time::Duration;
 /// Age from which a pod must be protected. A request is checked for lost work before it commits, not as it does.
 const PROTECTED_AGE: Duration = Duration::from_secs(3);
 
-/// Invariant 7: no host writes after one with a higher epoch has. Records an acknowledged write.
-pub(super) fn write(fleet: &mut Fleet, uid: &str, revision: i64, epoch: u64) {
-    let tenant = fleet.tenant(uid);
-    let last_revision = tenant.last_write.revision;
-    let last_epoch = tenant.last_write.epoch;
-    tenant.last_write = tenant.last_write.max(AcknowledgedWrite { revision, epoch });
+/// Invariant 7: only a primary and one second host write, and only one of them runs the controllers. Records an
+/// acknowledged write. `role` is the one that the host had when it sent the write.
+pub(super) fn write(fleet: &mut Fleet, uid: &str, revision: i64, epoch: u64, role: HostRole) {
+    let own = fleet.tenant(uid).writes.entry(epoch).or_insert(Writes {
+        first: revision,
+        last: revision,
+        first_with_controllers: None,
+    });
 
-    let is_ordered = if revision > last_revision {
-        epoch >= last_epoch
-    } else {
-        epoch <= last_epoch
-    };
-    if !is_ordered && !fleet.may_have_lost_data(uid) {
-        let details = format!("{uid}: epoch {epoch} wrote revision {revision}, and {last_epoch} wrote {last_revision}");
-        fleet.violate("two hosts", details);
+    // Acknowledgements can arrive in any order.
+    own.first = own.first.min(revision);
+    own.last = own.last.max(revision);
+    if role.runs_controllers() {
+        own.first_with_controllers = Some(own.first_with_controllers.unwrap_or(revision).min(revision));
+    }
+
+    if fleet.may_have_lost_data(uid) {
+        return;
+    }
+    if let Some(details) = unfenced_predecessor(&fleet.tenant(uid).writes) {
+        fleet.violate("two hosts", format_args!("{uid}: {details}"));
+    }
+    if let Some(details) = third_writer(&fleet.tenant(uid).writes) {
+        fleet.violate("three hosts", format_args!("{uid}: {details}"));
     }
 }
 
-/// Invariants 1 and 29: a read finds the write that was `acknowledged` before it began, in whichever group.
-pub(super) fn read(fleet: &mut Fleet, uid: &str, acknowledged: i64, found: i64) {
-    if found < acknowledged && !fleet.may_have_lost_data(uid) {
-        fleet.violate(
-            "lost write",
-            format_args!("{uid} has revision {found}, after {acknowledged}"),
-        );
+/// Returns the epochs below `epoch` that have written `revision` or a later one.
+fn earlier_writers(writes: &BTreeMap<u64, Writes>, epoch: u64, revision: i64) -> Vec<u64> {
+    let overlapping = writes.range(..epoch).filter(|(_, earlier)| earlier.last >= revision);
+    overlapping.map(|(earlier, _)| *earlier).collect()
+}
+
+/// Describes a host that has written after a later one got the controllers. Without one, the controllers of two hosts
+/// have not taken turns either.
+fn unfenced_predecessor(writes: &BTreeMap<u64, Writes>) -> Option<String> {
+    writes.iter().find_map(|(epoch, own)| {
+        let revision = own.first_with_controllers?;
+        let earlier = earlier_writers(writes, *epoch, revision).pop()?;
+        Some(format!(
+            "epoch {earlier} has written since revision {revision}, at which epoch {epoch} ran the controllers"
+        ))
+    })
+}
+
+/// Describes two hosts that have written after a later one began to. Only one of them can have been its primary.
+fn third_writer(writes: &BTreeMap<u64, Writes>) -> Option<String> {
+    writes.iter().find_map(|(epoch, own)| {
+        let revision = own.first;
+        let earlier = earlier_writers(writes, *epoch, revision);
+        (earlier.len() > 1)
+            .then(|| format!("the epochs {earlier:?} have written since epoch {epoch} wrote revision {revision}"))
+    })
+}
+
+/// Invariants 1 and 29: a read finds the writes that were `acknowledged` before it began, in whichever group. Both maps
+/// have the revision of each lease.
+pub(super) fn read(fleet: &mut Fleet, uid: &str, acknowledged: &BTreeMap<String, i64>, found: &BTreeMap<String, i64>) {
+    for (name, expected) in acknowledged {
+        let revision = found.get(name).copied().unwrap_or_default();
+        if revision < *expected && !fleet.may_have_lost_data(uid) {
+            let details = format!("the lease {name} of {uid} has revision {revision}, after {expected}");
+            fleet.violate("lost write", details);
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! A fake control plane. It keeps its pods in the real store, renews a lease there, and schedules on the fake cloud.
+//! A fake control plane. Its API server keeps its pods in the real store, and renews a lease there. Its controllers
+//! schedule on the fake cloud.
 
 use super::checks;
 use super::state::{CLUSTERS, Pod, Tenant, agent, fleet, wall};
@@ -7,6 +8,7 @@ use crate::world::{random_millis, step_start};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use hanse_api::Timestamp;
+use hanse_api::fleet::HostRole;
 use hanse_api::nodes::intent::{NodesIntent, WATCH_PATH};
 use hanse_api::nodes::report::REPORT_PATH;
 use hanse_tunnel::{Body, RequestHead, TunnelError, full_body, refuse};
@@ -14,7 +16,7 @@ use http::Method;
 use http_body_util::BodyExt as _;
 use prost::encoding::bytes::encode;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -29,9 +31,6 @@ const NODE_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Runs a control plane until its task is aborted.
 pub(super) async fn run(host: Host, project: String, name: String) {
     fleet(|fleet| {
-        let region = CLUSTERS[host.agent].region;
-        fleet.homes.insert((project.clone(), name.clone()), region);
-
         let tenant = fleet.tenant(&host.uid);
         tenant.project = project;
         tenant.name = name;
@@ -41,43 +40,73 @@ pub(super) async fn run(host: Host, project: String, name: String) {
     tokio::join!(keep_writing(&host), keep_scheduling(&host));
 }
 
+/// Returns the role of the host, if its API server runs.
+fn role_of(host: &Host) -> Option<HostRole> {
+    agent(host.agent, |agent| {
+        let running = agent.control_planes.get(&host.uid)?;
+        let is_too_late = running.intent.role == HostRole::Leaving && running.wrote_at.is_none();
+        (!is_too_late).then_some(running.intent.role)
+    })
+}
+
 async fn keep_writing(host: &Host) {
     let mut revision = None;
     loop {
-        revision = renew_lease(host, revision).await.unwrap_or_else(|error| {
-            tracing::debug!(?host, "cannot write: {error:#}");
-            None
-        });
+        if let Some(role) = role_of(host) {
+            revision = renew_lease(host, role, revision).await.unwrap_or_else(|error| {
+                tracing::debug!(?host, "cannot write: {error:#}");
+                None
+            });
+        }
         sleep(random_millis(INTERVAL)).await;
     }
 }
 
-/// Writes the lease, which has `revision` if that is known, and returns its new revision.
-async fn renew_lease(host: &Host, revision: Option<i64>) -> Result<Option<i64>> {
+/// Writes the lease of this host, which has `revision` if that is known, and returns its new revision.
+async fn renew_lease(host: &Host, role: HostRole, revision: Option<i64>) -> Result<Option<i64>> {
+    let name = CLUSTERS[host.agent].name;
     let revision = match revision {
         Some(revision) => revision,
-        None => {
-            let acknowledged = fleet(|fleet| fleet.tenant(&host.uid).last_write.revision);
-            let found = host.list(LEASES).await?.pop().map_or(0, |lease| lease.mod_revision);
-            fleet(|fleet| checks::read(fleet, &host.uid, acknowledged, found));
-            found
-        }
+        None => read_leases(host).await?.remove(name).unwrap_or_default(),
     };
 
-    let written = host.swap(
-        format!("{LEASES}apiserver"),
-        revision,
-        Some(Bytes::from_static(b"k8s\0")),
-    );
-    let Some(revision) = written.await? else {
+    let Some(revision) = write_lease(host, role, name, revision).await? else {
+        return Ok(None);
+    };
+
+    agent(host.agent, |agent| {
+        if let Some(running) = agent.control_planes.get_mut(&host.uid) {
+            running.wrote_at = Some(step_start());
+        }
+    });
+    Ok(Some(revision))
+}
+
+/// Returns the revision of each lease by its name, and checks that none has lost a write.
+async fn read_leases(host: &Host) -> Result<BTreeMap<String, i64>> {
+    let acknowledged = fleet(|fleet| fleet.tenant(&host.uid).leases.clone());
+
+    let mut found = BTreeMap::new();
+    for lease in host.list(LEASES).await? {
+        let name = String::from_utf8_lossy(&lease.key[LEASES.len()..]).into_owned();
+        found.insert(name, lease.mod_revision);
+    }
+
+    fleet(|fleet| checks::read(fleet, &host.uid, &acknowledged, &found));
+    Ok(found)
+}
+
+/// Writes the lease `name` if it has `revision`, and checks that the host was allowed to. Returns the new revision.
+pub(super) async fn write_lease(host: &Host, role: HostRole, name: &str, revision: i64) -> Result<Option<i64>> {
+    let value = Bytes::from_static(b"k8s\0");
+    let Some(revision) = host.swap(format!("{LEASES}{name}"), revision, Some(value)).await? else {
         return Ok(None);
     };
 
     fleet(|fleet| {
-        checks::write(fleet, &host.uid, revision, host.epoch);
-        if let Some(running) = fleet.agents[host.agent].control_planes.get_mut(&host.uid) {
-            running.wrote_at = Some(step_start());
-        }
+        let highest = fleet.tenant(&host.uid).leases.entry(name.to_owned()).or_default();
+        *highest = revision.max(*highest);
+        checks::write(fleet, &host.uid, revision, host.epoch, role);
     });
     Ok(Some(revision))
 }
@@ -107,14 +136,15 @@ pub(super) fn respond(code: u16, body: &Value) -> http::Response<Body> {
 
 /// Serves a request that the gateway has forwarded to an agent.
 pub(super) async fn serve(index: usize, uid: &str, head: &RequestHead, body: Body) -> http::Response<Body> {
-    let epoch = agent(index, |agent| {
+    let admitted = agent(index, |agent| {
         let running = agent.control_planes.get(uid)?;
-        running.wrote_at.map(|_| running.intent.epoch)
+        let is_serving = running.wrote_at.is_some() && running.intent.role != HostRole::Leaving;
+        is_serving.then(|| (running.intent.epoch, Arc::clone(&running.requests)))
     });
-    let Some(epoch) = epoch else {
+    let Some((epoch, _in_flight)) = admitted else {
         return refuse(TunnelError::NotDialed {
             peer: CLUSTERS[index].name.to_owned(),
-            reason: "the API server does not run".to_owned(),
+            reason: "the API server does not take requests".to_owned(),
         });
     };
 
@@ -180,7 +210,8 @@ async fn keep_scheduling(host: &Host) {
         sleep(random_millis(INTERVAL)).await;
         let has_nodes = agent(host.agent, |agent| {
             let running = agent.control_planes.get(&host.uid);
-            running.is_some_and(|running| running.intent.private_nodes && running.wrote_at.is_some())
+            let primary = running.filter(|running| running.intent.role.runs_controllers());
+            primary.is_some_and(|primary| primary.intent.private_nodes && primary.wrote_at.is_some())
         });
         if has_nodes && let Err(error) = scheduler.pass(host).await {
             tracing::debug!(?host, "cannot manage the nodes: {error:#}");

@@ -5,6 +5,7 @@ use super::state::{CLUSTERS, Enrolment, OWNER_PODS, PROJECT_PODS, PROJECTS, REGI
 use super::{keyring, maintenance};
 use crate::world::{HOSTS, machine, step_start};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use hanse_api::fleet::{HostRole, PlacementStatus};
 use hanse_state::pb::command::Ownership;
 use hanse_state::{GroupId, Store as _};
 use http::Method;
@@ -20,6 +21,13 @@ const RECENT: Duration = Duration::from_secs(3);
 /// Time by which a project's bill may be short of its machines' time. Meters round, and clocks are skewed.
 const BILLING_TOLERANCE: Duration = Duration::from_secs(10);
 const OPERATOR: Client = Client::operator(0);
+
+/// What an agent does for a tenant cluster.
+#[derive(Debug, PartialEq, Eq)]
+struct Running {
+    role: HostRole,
+    serves: bool,
+}
 
 /// Waits until `condition` holds, with growing pauses. The error begins with `check`.
 pub(super) async fn eventually<T>(check: &str, condition: impl AsyncFn() -> Result<T>) -> Result<T> {
@@ -53,6 +61,7 @@ pub(super) async fn check() -> Result<()> {
     eventually("stuck", keyring::finish_rotations).await?;
     eventually("unavailable", all_serve).await?;
     // All tenant clusters are awake now, so their control planes show what each has.
+    eventually("no standby", all_standbys_ready).await?;
     eventually("leaked key", async || no_leaked_keys()).await?;
     eventually("withdrawn release", async || no_withdrawn_releases()).await?;
     if fleet(|fleet| !fleet.maintenance.windows.is_empty()) {
@@ -110,25 +119,28 @@ fn describe(tenant: &Value) -> String {
     let conditions =
         conditions.map(|it| format!("{}={} {}", text(it, "/type"), text(it, "/status"), text(it, "/reason")));
     format!(
-        "{}/{}, {} {}, {}, store {}",
+        "{}/{}, {} {}, {}, store {}, placement {}",
         text(tenant, "/metadata/namespace"),
         text(tenant, "/metadata/name"),
         status["phase"],
         status["message"],
         Vec::from_iter(conditions).join(", "),
         status["store"],
+        status["placement"],
     )
 }
 
 /// Fails unless no operation is in progress, and the status of each tenant cluster agrees with the agents.
 pub(super) async fn settled_tenants() -> Result<()> {
     let tenants = tenants().await?;
-    let mut hosts = BTreeMap::<String, Vec<(&str, bool)>>::new();
+    let mut hosts = BTreeMap::<String, BTreeMap<&str, Running>>::new();
     fleet(|fleet| {
         for (agent, cluster) in fleet.agents.iter().zip(CLUSTERS) {
             for (uid, running) in &agent.control_planes {
                 let serves = running.wrote_at.is_some_and(|time| time + RECENT > step_start());
-                hosts.entry(uid.clone()).or_default().push((cluster.name, serves));
+                let role = running.intent.role;
+                let of_tenant = hosts.entry(uid.clone()).or_default();
+                of_tenant.insert(cluster.name, Running { role, serves });
             }
         }
     });
@@ -146,8 +158,8 @@ pub(super) async fn settled_tenants() -> Result<()> {
     Ok(())
 }
 
-/// `running` has the hosts of the tenant's control planes, and whether each serves.
-fn check_settled(tenant: &Value, running: &[(&str, bool)]) -> Result<()> {
+/// `running` has the tenant's control planes, by their host.
+fn check_settled(tenant: &Value, running: &BTreeMap<&str, Running>) -> Result<()> {
     let status = &tenant["status"];
     ensure!(tenant["metadata"]["deletionTimestamp"].is_null(), "it is being deleted");
     ensure!(status["store"]["migration"].is_null(), "it is migrating");
@@ -158,22 +170,91 @@ fn check_settled(tenant: &Value, running: &[(&str, bool)]) -> Result<()> {
         "its restore is {restore}"
     );
 
-    let cluster = text(tenant, "/status/placement/cluster");
-    ensure!(!cluster.is_empty(), "it has no host");
+    let placement = placement_of(tenant)?;
+    ensure!(!placement.cluster.is_empty(), "it has no host");
+    ensure!(placement.requested_cluster.is_empty(), "it is moving");
+    ensure!(placement.leaving_cluster.is_empty(), "a host is leaving");
 
     let is_regional = text(status, "/store/group").ends_with("-local");
     let is_autonomous = status["store"]["autonomous"] == true;
     ensure!(is_regional == is_autonomous, "the wrong registry has it");
 
     match text(status, "/phase") {
-        "Ready" => ensure!(
-            running == [(cluster, true)],
-            "{cluster} should run it, but {running:?} do"
-        ),
+        "Ready" => {
+            let expected = expected_hosts(&placement);
+            ensure!(*running == expected, "{expected:?} should run it, but {running:?} do");
+        }
         // Invariant 21.
-        "Sleeping" => ensure!(running.is_empty(), "{running:?} run it"),
+        "Sleeping" => {
+            ensure!(running.is_empty(), "{running:?} run it");
+            ensure!(placement.standby.is_none(), "it has a standby");
+        }
         _ => bail!("it is neither ready nor asleep"),
     }
+    Ok(())
+}
+
+fn placement_of(tenant: &Value) -> Result<PlacementStatus> {
+    let placement = tenant.pointer("/status/placement").context("it is not placed")?;
+    Ok(serde_json::from_value(placement.clone())?)
+}
+
+/// Returns the control planes that `placement` shows for a tenant cluster that is ready, by their host.
+fn expected_hosts(placement: &PlacementStatus) -> BTreeMap<&str, Running> {
+    let serving = |role| Running { role, serves: true };
+    let primary = placement.cluster.as_str();
+    match &placement.standby {
+        None => BTreeMap::from([(primary, serving(HostRole::Sole))]),
+        Some(standby) => BTreeMap::from([
+            (primary, serving(HostRole::Primary)),
+            (standby.cluster.as_str(), serving(HostRole::Standby)),
+        ]),
+    }
+}
+
+/// Fails unless exactly those tenant clusters have a standby that ask for one, and for which a host fits.
+async fn all_standbys_ready() -> Result<()> {
+    for tenant in tenants().await? {
+        if text(&tenant, "/status/phase") != "Sleeping" {
+            check_standby(&tenant).with_context(|| describe(&tenant))?;
+        }
+    }
+    Ok(())
+}
+
+fn check_standby(tenant: &Value) -> Result<()> {
+    let placement = placement_of(tenant)?;
+    if tenant["spec"]["standby"] != true {
+        ensure!(placement.standby.is_none(), "it has a standby that it does not ask for");
+        return Ok(());
+    }
+
+    // A regional tenant cluster cannot leave its region. Any other must survive the loss of its region.
+    let is_regional = text(tenant, "/status/store/group").ends_with("-local");
+    let mut fitting = Vec::new();
+    for cluster in CLUSTERS {
+        let is_in_same_region = HOSTS[cluster.region] == placement.region;
+        if cluster.name != placement.cluster && is_in_same_region == is_regional {
+            fitting.push(cluster.name);
+        }
+    }
+
+    let Some(standby) = &placement.standby else {
+        // A host on which a standby has failed is avoided for longer than a run lasts.
+        fitting.retain(|name| {
+            placement
+                .standby_failures
+                .iter()
+                .all(|failure| failure.cluster != *name)
+        });
+        ensure!(fitting.is_empty(), "it has no standby, although {fitting:?} fit");
+        return Ok(());
+    };
+    ensure!(standby.ready, "its standby is not ready");
+    ensure!(
+        fitting.contains(&standby.cluster.as_str()),
+        "its standby is not on one of {fitting:?}"
+    );
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use crate::world::step_start;
 use bytes::Bytes;
 use hanse_agent::intent_store::IntentStore;
 use hanse_api::Timestamp;
+use hanse_api::fleet::HostRole;
 use hanse_api::fleet::intent::{TenantIntent, TenantPki};
 use hanse_fakes::Cloud;
 use std::cell::RefCell;
@@ -164,12 +165,13 @@ pub(super) struct RegionalGroup {
     pub(super) learner: usize,
 }
 
-/// A write that the store has acknowledged. Writes are ordered by their revision first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct AcknowledgedWrite {
-    pub(super) revision: i64,
-    /// The host epoch of the writer.
-    pub(super) epoch: u64,
+/// The revisions of the acknowledged writes of one host epoch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Writes {
+    pub(super) first: i64,
+    pub(super) last: i64,
+    /// The first one that was sent while the host ran the controllers.
+    pub(super) first_with_controllers: Option<i64>,
 }
 
 /// What is known of one tenant cluster, wherever it runs.
@@ -181,8 +183,10 @@ pub(super) struct Tenant {
     pub(super) pods: BTreeMap<String, Pod>,
     /// The name of a node that its users have seen last.
     pub(super) last_node: Option<String>,
-    /// The acknowledged write with the highest revision.
-    pub(super) last_write: AcknowledgedWrite,
+    /// By host epoch.
+    pub(super) writes: BTreeMap<u64, Writes>,
+    /// The highest acknowledged revision of each lease, by its name.
+    pub(super) leases: BTreeMap<String, i64>,
     /// The latest cut-off time that a revocation has acknowledged, in RFC 3339, which sorts as text.
     pub(super) cut_off: String,
     /// True once a request may have deleted it, after which its pods may not count against quotas.
@@ -198,10 +202,17 @@ pub(super) struct ControlPlane {
     pub(super) intent: TenantIntent,
     /// Time of its latest acknowledged write.
     pub(super) wrote_at: Option<Duration>,
+    /// Each request in flight has a clone.
+    pub(super) requests: Arc<()>,
     pub(super) task: AbortHandle,
 }
 
 impl ControlPlane {
+    /// Returns true if its host is leaving, and has finished its requests.
+    pub(super) fn is_drained(&self) -> bool {
+        self.intent.role == HostRole::Leaving && Arc::strong_count(&self.requests) == 1
+    }
+
     /// Returns its release of Kubernetes. An upgrade takes no time, and never fails.
     pub(super) fn release(&self) -> &str {
         match self.intent.kubernetes_version.as_str() {
@@ -315,7 +326,7 @@ pub(super) struct Fleet {
     pub(super) commits: [Arc<AtomicU64>; REGIONS],
     /// The server that has made the latest commit that a step has waited for.
     pub(super) last_writer: usize,
-    /// The region in which each project and name has last had a control plane.
+    /// The region in which each project and name has last had controllers.
     pub(super) homes: BTreeMap<(String, String), usize>,
     /// The time since which no fault has been in effect, apart from `abandoned`.
     pub(super) healed_at: Option<Duration>,
