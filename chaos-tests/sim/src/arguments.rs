@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub(crate) const DEFAULT_SEEDS: u64 = 20;
 
 /// The names of the workloads.
-const WORKLOAD_NAMES: [&str; 8] = [
+const WORKLOAD_NAMES: [&str; 9] = [
     "mixed",
     "sleep",
     "placement",
@@ -16,6 +16,7 @@ const WORKLOAD_NAMES: [&str; 8] = [
     "owners",
     "maintenance",
     "keyring",
+    "standby",
 ];
 
 #[derive(Clone, clap::Parser)]

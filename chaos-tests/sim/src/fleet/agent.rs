@@ -196,25 +196,25 @@ fn follow_intent(index: usize) {
 /// Starts a control plane for `tenant` on the agent with this index.
 fn start_control_plane(index: usize, tenant: &TenantIntent) -> ControlPlane {
     let cluster = CLUSTERS[index].name;
-    let uid = tenant.tenant.clone();
+    let uid = tenant.tenant.as_str();
     let epoch = tenant.epoch;
     tracing::info!(epoch, uid, "{cluster} starts {}/{}", tenant.project, tenant.name);
 
-    let host = Host {
-        agent: index,
-        uid,
-        epoch,
-    };
+    let host = Host::new(index, uid, epoch);
     let running = control_plane::run(host, tenant.project.clone(), tenant.name.clone());
     ControlPlane {
         intent: tenant.clone(),
         wrote_at: None,
+        has_crashed: false,
         requests: Arc::default(),
         task: spawn_local(running).abort_handle(),
     }
 }
 
 fn state_of(control_plane: &ControlPlane) -> TenantState {
+    if control_plane.has_crashed {
+        return TenantState::Failed;
+    }
     match control_plane.wrote_at {
         None => TenantState::Starting,
         Some(time) if step_start() > time + UNHEALTHY_AFTER => TenantState::Unhealthy,
@@ -224,19 +224,18 @@ fn state_of(control_plane: &ControlPlane) -> TenantState {
 
 fn tenant_report(control_plane: &ControlPlane) -> TenantReport {
     let intent = &control_plane.intent;
-    let state = state_of(control_plane);
     let objects = ApplyResult {
         digest: intent.objects_digest.clone(),
         ..ApplyResult::default()
     };
-    let has_started = state != TenantState::Starting;
+    let has_started = control_plane.wrote_at.is_some();
     let has_controllers = has_started && intent.role.runs_controllers();
     TenantReport {
         tenant: intent.tenant.clone(),
         epoch: intent.epoch,
         role: intent.role,
         drained: control_plane.is_drained(),
-        state,
+        state: state_of(control_plane),
         kubernetes_version: format!("v{}", control_plane.release()),
         config_digest: if has_started {
             intent.config_digest()

@@ -43,9 +43,9 @@ pub(super) async fn run(host: Host, project: String, name: String) {
 /// Returns the role of the host, if its API server runs.
 fn role_of(host: &Host) -> Option<HostRole> {
     agent(host.agent, |agent| {
-        let running = agent.control_planes.get(&host.uid)?;
-        let is_too_late = running.intent.role == HostRole::Leaving && running.wrote_at.is_none();
-        (!is_too_late).then_some(running.intent.role)
+        let running = agent.control_planes.get(&host.uid).filter(|it| !it.has_crashed)?;
+        let leaves_before_start = running.intent.role == HostRole::Leaving && running.wrote_at.is_none();
+        (!leaves_before_start).then_some(running.intent.role)
     })
 }
 
@@ -137,7 +137,7 @@ pub(super) fn respond(code: u16, body: &Value) -> http::Response<Body> {
 /// Serves a request that the gateway has forwarded to an agent.
 pub(super) async fn serve(index: usize, uid: &str, head: &RequestHead, body: Body) -> http::Response<Body> {
     let admitted = agent(index, |agent| {
-        let running = agent.control_planes.get(uid)?;
+        let running = agent.control_planes.get(uid).filter(|it| !it.has_crashed)?;
         let is_serving = running.wrote_at.is_some() && running.intent.role != HostRole::Leaving;
         is_serving.then(|| (running.intent.epoch, Arc::clone(&running.requests)))
     });
@@ -148,11 +148,7 @@ pub(super) async fn serve(index: usize, uid: &str, head: &RequestHead, body: Bod
         });
     };
 
-    let host = Host {
-        agent: index,
-        uid: uid.to_owned(),
-        epoch,
-    };
+    let host = Host::new(index, uid, epoch);
     match serve_pods(&host, head, body).await {
         Ok(body) => respond(200, &body),
         Err(error) => respond(500, &json!({ "message": format!("{error:#}") })),

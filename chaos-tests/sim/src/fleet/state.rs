@@ -202,6 +202,8 @@ pub(super) struct ControlPlane {
     pub(super) intent: TenantIntent,
     /// Time of its latest acknowledged write.
     pub(super) wrote_at: Option<Duration>,
+    /// True while its API server fails.
+    pub(super) has_crashed: bool,
     /// Each request in flight has a clone.
     pub(super) requests: Arc<()>,
     pub(super) task: AbortHandle,

@@ -4,14 +4,15 @@ use super::network::{self, servers_of};
 use super::state::CLUSTERS;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{BufMut as _, Bytes};
+use futures::FutureExt as _;
 use hanse_server::simulated::Endpoints;
 use hanse_state::pb::{self, compare, request_op::Request};
-use hanse_tunnel::{StoreHead, full_body, take_refusal};
+use hanse_tunnel::{Body, StoreHead, full_body, take_refusal};
 use http::{HeaderMap, HeaderValue};
-use http_body_util::BodyExt as _;
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use prost::Message;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Time after which a control plane gives up on a call. It outlasts a wait for an allowance.
 const TIMEOUT: Duration = Duration::from_secs(8);
@@ -24,6 +25,8 @@ pub(super) struct Host {
     pub(super) agent: usize,
     pub(super) uid: String,
     pub(super) epoch: u64,
+    /// Time by which the body of each call follows its head.
+    pub(super) body_delay: Duration,
 }
 
 /// How much of a response to read.
@@ -35,6 +38,15 @@ pub(super) enum Read {
 }
 
 impl Host {
+    pub(super) fn new(agent: usize, uid: &str, epoch: u64) -> Self {
+        Self {
+            agent,
+            uid: uid.to_owned(),
+            epoch,
+            body_delay: Duration::ZERO,
+        }
+    }
+
     /// Calls the first server that does not refuse, and returns the body of its response.
     pub(super) async fn call(&self, path: &str, body: Bytes, read: Read) -> Result<Bytes> {
         let cluster = CLUSTERS[self.agent].name;
@@ -50,16 +62,16 @@ impl Host {
                 headers: headers.clone(),
                 needs_leader: true,
             };
-            let body = body.clone();
+            let body = delayed_body(body.clone(), self.body_delay);
             let serve = async move |Endpoints { tunnel, .. }| {
-                let mut response = tunnel.store_call(cluster, head, full_body(body)).await;
+                let mut response = tunnel.store_call(cluster, head, body).await;
                 match take_refusal(&mut response) {
                     Some(_) => None,
                     None => Some(read_body(response, read).await),
                 }
             };
 
-            let response = timeout(TIMEOUT, network::call(region, server, serve)).await?;
+            let response = timeout(TIMEOUT + self.body_delay, network::call(region, server, serve)).await?;
             if let Some(outcome) = response.context("the connection was lost")? {
                 return outcome;
             }
@@ -123,7 +135,20 @@ impl Host {
     }
 }
 
-async fn read_body(response: http::Response<hanse_tunnel::Body>, read: Read) -> Result<Bytes> {
+/// Returns a body that yields `bytes` only `delay` after the server has begun to read it.
+fn delayed_body(bytes: Bytes, delay: Duration) -> Body {
+    if delay.is_zero() {
+        return full_body(bytes);
+    }
+
+    let frames = async move {
+        sleep(delay).await;
+        BodyStream::new(full_body(bytes))
+    };
+    StreamBody::new(frames.flatten_stream()).boxed_unsync()
+}
+
+async fn read_body(response: http::Response<Body>, read: Read) -> Result<Bytes> {
     let (head, mut body) = response.into_parts();
     ensure!(head.status.is_success(), "status {}", head.status);
     check_grpc_status(&head.headers)?;

@@ -115,6 +115,9 @@ pub(in crate::fleet) fn heal_all() {
     fleet(|fleet| {
         for (agent, cluster) in fleet.agents.iter_mut().zip(CLUSTERS) {
             agent.is_down = fleet.abandoned == Some(cluster.region);
+            for running in agent.control_planes.values_mut() {
+                running.has_crashed = false;
+            }
         }
         fleet.healed_at.get_or_insert(step_start());
         fleet.machine_changes.push(MachineChange::Heal);

@@ -39,7 +39,7 @@ pub(super) async fn delete_seal_key(step: Step) -> Result<()> {
     keyring::delete(step.operator(), step.flag()).await
 }
 
-/// Revokes the agent of the tenant cluster's host, or of any host. That host is lost until the next `heal`.
+/// Revokes the agent of the tenant cluster's host, or of any host.
 pub(super) async fn revoke_agent(step: Step) -> Result<()> {
     let index = if step.flag() {
         step.choice % CLUSTERS.len()
@@ -49,8 +49,12 @@ pub(super) async fn revoke_agent(step: Step) -> Result<()> {
         let found = CLUSTERS.iter().position(|cluster| cluster.name == host);
         found.context("it has no host")?
     };
-    let cluster = CLUSTERS[index].name;
+    revoke(step, index).await
+}
 
+/// Revokes the agent with this index. Its host is lost until the next `heal`.
+pub(super) async fn revoke(step: Step, index: usize) -> Result<()> {
+    let cluster = CLUSTERS[index].name;
     fleet(|fleet| {
         let enrolment = &mut fleet.agents[index].enrolment;
         ensure!(*enrolment == Enrolment::Enrolled, "{cluster} has not enrolled again");

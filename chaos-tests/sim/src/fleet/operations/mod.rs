@@ -12,6 +12,7 @@ mod projects;
 mod releases;
 mod scripts;
 mod snapshots;
+mod standbys;
 mod tenants;
 
 pub(super) use faults::heal_all;
@@ -175,6 +176,10 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     releases::add_release: 2,
     keys::rotate_seal_key: 3,
     keys::delete_seal_key: 2,
+    standbys::create_with_standby: 2,
+    standbys::enable_standby: 3,
+    standbys::disable_standby: 2,
+    standbys::revoke_standby: 1,
 };
 
 /// The faults. Each lasts until [`HEAL`]. Most mixed seeds have the first three.
@@ -201,6 +206,11 @@ pub(super) const FAULTS: &[Action] = &actions! {
     scripts::strand_move: 2,
     scripts::write_off: 1,
     scripts::repair: 1,
+    standbys::lose_primary: 3,
+    standbys::lose_standby: 2,
+    standbys::crash_standby: 1,
+    standbys::delay_write: 3,
+    standbys::interrupt_move: 4,
 };
 
 /// The faults that need the installation to themselves, each with the seconds that it takes.

@@ -24,9 +24,17 @@ fn definition(name: &str, nodes: usize) -> Value {
 }
 
 pub(super) async fn create(step: Step) -> Result<()> {
+    create_in_group(step, json!({})).await
+}
+
+/// Creates a tenant cluster with `spec` in the store group that the step chooses.
+pub(super) async fn create_in_group(step: Step, mut spec: Value) -> Result<()> {
     let (group, region) = step.choose(&GROUPS);
     step.may_enter(group);
-    create_with(step, json!({ "storeGroup": group, "region": region })).await
+
+    spec["storeGroup"] = json!(group);
+    spec["region"] = json!(region);
+    create_with(step, spec).await
 }
 
 /// Creates a tenant cluster whose region and store group the scheduler chooses.
