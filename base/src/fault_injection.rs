@@ -64,6 +64,12 @@ pub enum Bug {
     NoNotice,
     /// Resealing misses the copies of keys in the key spaces of tenant clusters.
     SkippedKeyCopies,
+    /// A promoted standby gets the controllers although its predecessor is not fenced.
+    UnfencedPromotion,
+    /// A standby that was removed can still write.
+    UnfencedStandby,
+    /// The revocation of a standby's agent does not replace the keys that it had.
+    UnrotatedStandbyKeys,
     /// A machine outlives the object that claimed it.
     LeakedMachine,
     /// An audit event does not link to its predecessor.
@@ -90,6 +96,9 @@ impl Bug {
             Self::AbortNeedsTarget => "AbortNeedsTarget",
             Self::NoNotice => "NoNotice",
             Self::SkippedKeyCopies => "SkippedKeyCopies",
+            Self::UnfencedPromotion => "UnfencedPromotion",
+            Self::UnfencedStandby => "UnfencedStandby",
+            Self::UnrotatedStandbyKeys => "UnrotatedStandbyKeys",
             Self::LeakedMachine => "LeakedMachine",
             Self::BrokenAuditChain => "BrokenAuditChain",
             Self::NoConvergence => "NoConvergence",

@@ -30,7 +30,7 @@ const MEMORY_DIRECTORY: &str = "/dev/shm";
 /// Start of the name of a run's directory. The ID of its process follows.
 const DIRECTORY_PREFIX: &str = "hanse-sim-";
 /// The bugs that a simulation can plant.
-const PLANTED_BUGS: [Bug; 10] = [
+const PLANTED_BUGS: [Bug; 13] = [
     Bug::AbortNeedsTarget,
     Bug::EarlyReclaim,
     Bug::LateAllotment,
@@ -41,6 +41,9 @@ const PLANTED_BUGS: [Bug; 10] = [
     Bug::StaleRead,
     Bug::UncheckedSleep,
     Bug::UncommittedPlacement,
+    Bug::UnfencedPromotion,
+    Bug::UnfencedStandby,
+    Bug::UnrotatedStandbyKeys,
 ];
 
 // The allocator of the real server. That of libc takes a tenth of a run.

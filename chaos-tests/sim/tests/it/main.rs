@@ -122,6 +122,21 @@ fn value_that_is_not_resealed_is_caught() {
     history_catches(Bug::SkippedKeyCopies, "lost key:");
 }
 
+#[test]
+fn promotion_without_a_fence_is_caught() {
+    history_catches(Bug::UnfencedPromotion, "two hosts:");
+}
+
+#[test]
+fn removed_standby_that_still_writes_is_caught() {
+    history_catches(Bug::UnfencedStandby, "three hosts:");
+}
+
+#[test]
+fn keys_that_outlive_a_revoked_standby_are_caught() {
+    history_catches(Bug::UnrotatedStandbyKeys, "leaked key:");
+}
+
 fn history_catches(bug: Bug, violation: &str) {
     let history = format!(
         "--history={}/planted/{}.txt",
