@@ -5,6 +5,7 @@ use super::state::{CLUSTERS, Enrolment, OWNER_PODS, PROJECT_PODS, PROJECTS, REGI
 use super::{keyring, maintenance};
 use crate::world::{HOSTS, machine, step_start};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use hanse_api::fleet::placement_status::MAX_STANDBY_FAILURES;
 use hanse_api::fleet::{HostRole, PlacementStatus};
 use hanse_state::pb::command::Ownership;
 use hanse_state::{GroupId, Store as _};
@@ -240,13 +241,12 @@ fn check_standby(tenant: &Value) -> Result<()> {
     }
 
     let Some(standby) = &placement.standby else {
-        // A host on which a standby has failed is avoided for longer than a run lasts.
-        fitting.retain(|name| {
-            placement
-                .standby_failures
-                .iter()
-                .all(|failure| failure.cluster != *name)
-        });
+        // A host on which a standby has failed is avoided for longer than `LIMIT`, and so are all after many failures.
+        let failures = &placement.standby_failures;
+        if failures.len() >= MAX_STANDBY_FAILURES {
+            return Ok(());
+        }
+        fitting.retain(|name| failures.iter().all(|failure| failure.cluster != *name));
         ensure!(fitting.is_empty(), "it has no standby, although {fitting:?} fit");
         return Ok(());
     };
