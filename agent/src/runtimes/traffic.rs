@@ -75,7 +75,7 @@ pub(super) struct Traffic<'a, P> {
     /// The pod that is registered with the proxy, and that the agent's reconcilers use.
     pub(super) serving: Option<Connection<P>>,
     /// The pods that can take over. Those that are replicas already receive requests.
-    pub(super) standby: Vec<Connection<P>>,
+    pub(super) spare: Vec<Connection<P>>,
     /// The previous target, and the time at which it is closed at the latest.
     pub(super) draining: Option<(Arc<ApiTarget>, Duration)>,
     /// The agent's client certificate, and the time at which it is renewed.
@@ -92,7 +92,7 @@ impl<'a, P> Traffic<'a, P> {
             tenant,
             desired,
             serving: None,
-            standby: Vec::new(),
+            spare: Vec::new(),
             draining: None,
             admin: None,
             replicas: Arc::default(),
@@ -101,7 +101,7 @@ impl<'a, P> Traffic<'a, P> {
     }
 
     fn connections(&self) -> impl Iterator<Item = &Connection<P>> {
-        self.serving.iter().chain(&self.standby)
+        self.serving.iter().chain(&self.spare)
     }
 
     /// Renews the agent's client certificate if it is due, or if the tenant has new keys.
@@ -136,8 +136,8 @@ impl<'a, P> Traffic<'a, P> {
 
     /// Disconnects from all pods.
     pub(super) fn close(&mut self) {
-        for standby in self.standby.drain(..) {
-            standby.tasks.target.close();
+        for spare in self.spare.drain(..) {
+            spare.tasks.target.close();
         }
         self.serving = None;
         self.admin = None;
@@ -166,7 +166,7 @@ impl<'a, P> Traffic<'a, P> {
             }
         });
         let mut health = FuturesUnordered::new();
-        for connection in self.serving.iter_mut().chain(&mut self.standby) {
+        for connection in self.serving.iter_mut().chain(&mut self.spare) {
             health.push(connection.tasks.health.changed());
         }
 
@@ -203,11 +203,11 @@ impl Traffic<'_, String> {
             !tasks.target.is_closed()
         };
         self.serving.take_if(|serving| !refresh(serving));
-        self.standby.retain(refresh);
+        self.spare.retain(refresh);
 
         for pod in pods {
             if self.connections().all(|connection| connection.pod != pod.uid) {
-                self.standby.push(self.connect(intent, pod)?);
+                self.spare.push(self.connect(intent, pod)?);
             }
         }
         self.move_reconcilers();
@@ -314,18 +314,18 @@ impl Traffic<'_, String> {
 
     /// Runs the reconcilers against one replica, for as long as it is usable or no other one is.
     fn move_reconcilers(&mut self) {
-        let usable = self.standby.iter().position(|pod| pod.tasks.target.is_usable());
+        let usable = self.spare.iter().position(|pod| pod.tasks.target.is_usable());
         let next = match (&self.serving, usable) {
             (Some(serving), Some(next)) if !serving.tasks.target.is_usable() => next,
             (Some(_), _) => return,
-            (None, _) if self.standby.is_empty() => return self.host.targets.remove(self.tenant),
+            (None, _) if self.spare.is_empty() => return self.host.targets.remove(self.tenant),
             (None, next) => next.unwrap_or_default(),
         };
 
-        let next = self.standby.remove(next);
+        let next = self.spare.remove(next);
         if let Some(mut previous) = self.serving.take() {
             previous.tasks.stop_reconcilers();
-            self.standby.insert(0, previous);
+            self.spare.insert(0, previous);
         }
 
         // The previous target is closed when its pod is gone.

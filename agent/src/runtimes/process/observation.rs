@@ -1,6 +1,6 @@
 //! The processes of a tenant, as its rollout sees them.
 
-use crate::runtimes::process::plan::{ObservedState, Plan, Standby};
+use crate::runtimes::process::plan::{ObservedState, Plan, Spare};
 use crate::runtimes::rollout::{ActiveState, Observation, Successor};
 use crate::tenant::render::DesiredState;
 use std::time::Duration;
@@ -24,12 +24,12 @@ pub(super) fn observe(
         at: now,
         active,
         // A candidate needs the files, the store socket and the free slot.
-        has_capacity: plan.steps.is_empty() && observed.standby.is_none(),
+        has_capacity: plan.steps.is_empty() && observed.spare.is_none(),
         successor: None,
         candidate_failure: None,
     };
 
-    if let Some(Standby::Candidate { spec, ready, failure }) = &observed.standby
+    if let Some(Spare::Candidate { spec, ready, failure }) = &observed.spare
         && candidate == Some(spec.as_str())
         && !observed.is_from_other_epoch(desired.epoch)
     {

@@ -23,7 +23,7 @@ pub(super) enum ComponentState {
 
 /// State of a second API server, which receives no new requests. Deadlines are monotonic times.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Standby {
+pub(super) enum Spare {
     /// It runs a new configuration.
     Candidate {
         /// Digest of its process spec.
@@ -58,7 +58,7 @@ pub(super) struct ObservedState {
     /// True if waiting for the API server to serve may be futile, because it has exited or has run for a long time.
     pub(super) stalled: bool,
     /// The second API server, if one is running.
-    pub(super) standby: Option<Standby>,
+    pub(super) spare: Option<Spare>,
     /// True if the tenant's directory has been removed.
     pub(super) removed: bool,
 }
@@ -81,8 +81,8 @@ pub(super) enum Step {
     Start(Component),
     /// Stop processes and wait for them to exit.
     Stop(Vec<Component>),
-    /// Stop the standby API server and wait for it to exit.
-    StopStandby,
+    /// Stop the spare API server and wait for it to exit.
+    StopSpare,
     /// Close the store socket and the tenant's other listeners.
     CloseSocket,
     /// Remove the tenant's directory and release its ports.
@@ -119,7 +119,7 @@ pub(super) fn plan(
     observed: &ObservedState,
     now: Duration,
 ) -> Plan {
-    let has_processes = running(observed).next().is_some() || observed.standby.is_some();
+    let has_processes = running(observed).next().is_some() || observed.spare.is_some();
     match desired {
         // The data may have been restored. What processes remember of it must not reach the store with the new epoch.
         Some(desired) if has_processes && observed.is_from_other_epoch(desired.epoch) => plan_removal(observed),
@@ -139,8 +139,8 @@ fn plan_removal(observed: &ObservedState) -> Plan {
     let stop: Vec<Component> = running(observed).map(|(component, _)| component).collect();
     let steps = if !stop.is_empty() {
         vec![Step::Stop(stop)]
-    } else if observed.standby.is_some() {
-        vec![Step::StopStandby]
+    } else if observed.spare.is_some() {
+        vec![Step::StopSpare]
     } else if observed.socket.is_some() {
         // Close the socket only now, because a stopping process still finishes its writes.
         vec![Step::CloseSocket]
@@ -153,8 +153,8 @@ fn plan_removal(observed: &ObservedState) -> Plan {
 }
 
 fn plan_convergence(desired: &DesiredState, candidate: Option<&str>, observed: &ObservedState, now: Duration) -> Plan {
-    let drain_deadline = match observed.standby {
-        Some(Standby::Draining { idle: false, deadline }) if now < deadline => Some(deadline),
+    let drain_deadline = match observed.spare {
+        Some(Spare::Draining { idle: false, deadline }) if now < deadline => Some(deadline),
         _ => None,
     };
     // The old clients keep working while the old API server drains. They stop before it, like any clients.
@@ -169,13 +169,13 @@ fn plan_convergence(desired: &DesiredState, candidate: Option<&str>, observed: &
         return Plan::only(Step::Stop(outdated));
     }
 
-    let is_standby_obsolete = match &observed.standby {
-        Some(Standby::Candidate { spec, .. }) => candidate != Some(spec.as_str()),
-        Some(Standby::Draining { .. }) => !is_draining,
+    let is_spare_obsolete = match &observed.spare {
+        Some(Spare::Candidate { spec, .. }) => candidate != Some(spec.as_str()),
+        Some(Spare::Draining { .. }) => !is_draining,
         None => false,
     };
-    if is_standby_obsolete {
-        return Plan::only(Step::StopStandby);
+    if is_spare_obsolete {
+        return Plan::only(Step::StopSpare);
     }
 
     let mut plan = Plan {
@@ -388,7 +388,7 @@ mod tests {
             let mut now = ObservedState {
                 epoch: Some(epoch),
                 socket,
-                standby: Some(Standby::Draining {
+                spare: Some(Spare::Draining {
                     idle: false,
                     deadline: Duration::MAX,
                 }),
@@ -396,8 +396,8 @@ mod tests {
             };
             assert_eq!(step(&now), [Step::Stop(vec![ApiServer, Scheduler])]);
             now.components.clear();
-            assert_eq!(step(&now), [Step::StopStandby]);
-            now.standby = None;
+            assert_eq!(step(&now), [Step::StopSpare]);
+            now.spare = None;
             assert_eq!(step(&now), [Step::OpenSocket(7), Step::Start(ApiServer)]);
         }
     }
@@ -449,7 +449,7 @@ mod tests {
             }),
             Step::CloseSocket => now.socket = None,
             Step::Remove => now.removed = true,
-            Step::StopStandby => now.standby = None,
+            Step::StopSpare => now.spare = None,
         }
     }
 

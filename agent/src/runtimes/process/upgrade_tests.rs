@@ -1,7 +1,7 @@
 //! Tests of the rollout together with the plans for processes.
 
 use super::observation::observe;
-use crate::runtimes::process::plan::{ComponentState, ObservedState, Plan, Standby, Step, plan};
+use crate::runtimes::process::plan::{ComponentState, ObservedState, Plan, Spare, Step, plan};
 use crate::runtimes::rollout::tests::{self as fixtures, Named, failed_config, proven, request, trying, waiting};
 use crate::runtimes::rollout::{Action, Permit, Rollout};
 use crate::tenant::component::Component::{ApiServer, Scheduler};
@@ -21,14 +21,14 @@ fn desired(config: &str) -> DesiredState {
     }
 }
 
-fn observed(api_server: &str, scheduler: &str, standby: Option<Standby>) -> ObservedState {
+fn observed(api_server: &str, scheduler: &str, spare: Option<Spare>) -> ObservedState {
     let running = |spec: &str| ComponentState::Running(spec.to_owned());
     ObservedState {
         files: Some("f".into()),
         socket: Some(7),
         components: BTreeMap::from([(ApiServer, running(api_server)), (Scheduler, running(scheduler))]),
         serving: true,
-        standby,
+        spare,
         ..ObservedState::default()
     }
 }
@@ -44,8 +44,8 @@ fn decide(rollout: &mut Rollout<Named>, observed: &ObservedState, now: Duration)
     (action, plan.steps)
 }
 
-fn candidate(spec: &str, ready: bool, failure: Option<&str>) -> Option<Standby> {
-    Some(Standby::Candidate {
+fn candidate(spec: &str, ready: bool, failure: Option<&str>) -> Option<Spare> {
+    Some(Spare::Candidate {
         spec: spec.to_owned(),
         ready,
         failure: failure.map(str::to_owned),
@@ -54,9 +54,9 @@ fn candidate(spec: &str, ready: bool, failure: Option<&str>) -> Option<Standby> 
 
 #[test]
 fn candidate_takes_over_only_when_it_is_ready() {
-    let stop = || vec![Step::StopStandby];
+    let stop = || vec![Step::StopSpare];
     let roll_back = Action::RollBack("late".into());
-    for (mut rollout, standby, action, steps) in [
+    for (mut rollout, spare, action, steps) in [
         (waiting(), None, Action::Start, vec![]),
         (trying(), candidate("new", false, None), Action::Wait, vec![]),
         (trying(), candidate("new", true, None), Action::Switch, vec![]),
@@ -66,7 +66,7 @@ fn candidate_takes_over_only_when_it_is_ready() {
         (waiting(), candidate("new", true, None), Action::Wait, stop()),
         (proven("old"), candidate("new", true, None), Action::Wait, stop()),
     ] {
-        let observed = observed("old", "old", standby);
+        let observed = observed("old", "old", spare);
         assert_eq!(decide(&mut rollout, &observed, NOW), (action, steps), "{observed:?}");
     }
 }
@@ -99,9 +99,9 @@ fn old_processes_stop_once_the_old_api_server_has_drained() {
         ("old", false, LATER, vec![], Some(LATER)),
         ("old", true, LATER, vec![Step::Stop(vec![Scheduler])], None),
         ("old", false, NOW, vec![Step::Stop(vec![Scheduler])], None),
-        ("new", true, LATER, vec![Step::StopStandby], None),
+        ("new", true, LATER, vec![Step::StopSpare], None),
     ] {
-        let observed = observed("new", scheduler, Some(Standby::Draining { idle, deadline }));
+        let observed = observed("new", scheduler, Some(Spare::Draining { idle, deadline }));
         assert_eq!(
             plan(Some(&desired("new")), None, &observed, NOW),
             Plan { steps, wake_at }
@@ -136,16 +136,16 @@ impl Model {
                 return !steps.is_empty();
             }
             Action::Start => {
-                assert!(observed.standby.is_none() && observed.files.is_some() && observed.socket.is_some());
-                observed.standby = candidate(self.rollout.candidate().unwrap().name, false, None);
+                assert!(observed.spare.is_none() && observed.files.is_some() && observed.socket.is_some());
+                observed.spare = candidate(self.rollout.candidate().unwrap().name, false, None);
             }
             Action::Switch => {
-                let Some(Standby::Candidate { spec, ready: true, .. }) = observed.standby.take() else {
+                let Some(Spare::Candidate { spec, ready: true, .. }) = observed.spare.take() else {
                     panic!("requests go to an API server that is not ready");
                 };
                 let old = observed.components.insert(ApiServer, ComponentState::Running(spec));
                 let deadline = self.now + LATER;
-                observed.standby = old.map(|_| Standby::Draining { idle: false, deadline });
+                observed.spare = old.map(|_| Spare::Draining { idle: false, deadline });
             }
             Action::RollBack(_) => {}
         }
@@ -154,7 +154,7 @@ impl Model {
 
     fn pass_deadlines(&mut self) {
         self.now += LATER;
-        if let Some(Standby::Candidate { failure, .. }) = &mut self.observed.standby {
+        if let Some(Spare::Candidate { failure, .. }) = &mut self.observed.spare {
             *failure = Some("late".into());
         }
     }
@@ -180,14 +180,14 @@ impl Model {
                     .components
                     .retain(|component, _| !components.contains(component));
             }
-            Step::StopStandby => {
-                observed.standby = None;
+            Step::StopSpare => {
+                observed.spare = None;
                 self.rollout.requeue(&mut Permit::Used(()));
             }
             Step::CloseSocket => observed.socket = None,
             Step::Remove => {
                 assert!(
-                    observed.components.is_empty() && observed.standby.is_none(),
+                    observed.components.is_empty() && observed.spare.is_none(),
                     "a process is orphaned"
                 );
                 observed.files = None;
@@ -198,7 +198,7 @@ impl Model {
 
     fn make_progress(&mut self) {
         self.observed.serving = self.observed.components.contains_key(&ApiServer);
-        if let Some(Standby::Candidate { spec, ready, .. }) = &mut self.observed.standby {
+        if let Some(Spare::Candidate { spec, ready, .. }) = &mut self.observed.spare {
             *ready = spec != "bad";
         }
     }
@@ -211,8 +211,8 @@ impl Model {
         observed.socket = None;
         observed.serving = false;
 
-        if let Some(standby) = &mut observed.standby {
-            *standby = Standby::Draining {
+        if let Some(spare) = &mut observed.spare {
+            *spare = Spare::Draining {
                 idle: true,
                 deadline: Duration::ZERO,
             };
@@ -248,7 +248,7 @@ proptest! {
             model.pass_deadlines();
             model.reconcile();
         }
-        prop_assert!(!model.reconcile() && model.observed.standby.is_none(), "{:?}", model);
+        prop_assert!(!model.reconcile() && model.observed.spare.is_none(), "{:?}", model);
         match model.requested {
             None => prop_assert!(model.observed.removed && model.observed.components.is_empty()),
             Some(requested) => {

@@ -72,7 +72,7 @@ pub(super) struct Progress<'a> {
     /// True if those Secrets are from another host epoch. The tenant's data may have been restored since.
     pub(super) is_from_other_epoch: bool,
     pub(super) serving: Option<Probed<'a>>,
-    pub(super) standby: Option<Probed<'a>>,
+    pub(super) spare: Option<Probed<'a>>,
     /// True while the previous pod finishes its requests.
     pub(super) is_draining: bool,
     /// True if the target configuration cannot be applied, or has not become ready in time.
@@ -89,9 +89,9 @@ impl<'a> Progress<'a> {
         self.candidate.unwrap_or(self.active)
     }
 
-    /// Returns the standby, if it passes the agent's checks and its helm run has succeeded.
+    /// Returns the spare, if it passes the agent's checks and its helm run has succeeded.
     fn successor(&self) -> Option<Probed<'a>> {
-        self.standby
+        self.spare
             .filter(|pod| pod.is_healthy && self.applied == Some(pod.fingerprint))
     }
 }
@@ -169,7 +169,7 @@ fn route(progress: &Progress<'_>, observed: &Observed) -> Option<Step> {
         (Some(serving), _) if serving.fingerprint == progress.target() => return None,
         _ => {}
     }
-    match progress.standby {
+    match progress.spare {
         Some(_) => None,
         None => ready(progress.target()).map(|(pod, address)| Step::Probe(pod.clone(), address)),
     }
@@ -324,7 +324,7 @@ mod tests {
         progress.applied = Some("new");
         let both = cluster("new", true, &["old", "new"]);
         assert!(matches!(lead(&progress, &both), Step::Probe(pod, _) if pod.fingerprint == "new"));
-        progress.standby = healthy("new");
+        progress.spare = healthy("new");
         assert_eq!(lead(&progress, &both), WAIT);
         progress.observed_at = SETTLE_TIME;
         assert_eq!(lead(&progress, &both), SWITCH);
@@ -354,7 +354,7 @@ mod tests {
         assert_eq!(follow(&progress, &both), WAIT);
         (progress.candidate, progress.applied) = (Some("new"), Some("new"));
         assert!(matches!(follow(&progress, &both), Step::Probe(..)));
-        (progress.standby, progress.is_stuck) = (healthy("new"), true);
+        (progress.spare, progress.is_stuck) = (healthy("new"), true);
         assert_eq!(follow(&progress, &both), WAIT);
         (progress.active, progress.candidate) = ("new", None);
         assert_eq!(follow(&progress, &both), SWITCH);

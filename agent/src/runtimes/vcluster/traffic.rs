@@ -26,7 +26,7 @@ const FRONT_PROXY_DAYS: u32 = 3650;
 pub(super) type Traffic<'a> = traffic::Traffic<'a, Instance>;
 
 impl Traffic<'_> {
-    /// Disconnects from pods that are no longer ready, and from a standby that does not have the fingerprint `target`.
+    /// Disconnects from pods that are no longer ready, and from a spare that does not have the fingerprint `target`.
     pub(super) fn prune(&mut self, intent: &TenantIntent, observed: &Observed, target: &str) {
         let is_valid = |connection: &Connection<Instance>| {
             connection.tasks.is_for(intent, connection.address)
@@ -36,11 +36,11 @@ impl Traffic<'_> {
             self.host.targets.remove(self.tenant);
         }
         let is_served = self.serving().is_some_and(|serving| serving.fingerprint == target);
-        self.standby
-            .retain(|standby| !is_served && is_valid(standby) && standby.pod.fingerprint == target);
+        self.spare
+            .retain(|spare| !is_served && is_valid(spare) && spare.pod.fingerprint == target);
     }
 
-    /// Starts to probe `pod`, as the standby.
+    /// Starts to probe `pod`, as the spare.
     pub(super) fn probe(
         &mut self,
         intent: &TenantIntent,
@@ -59,7 +59,7 @@ impl Traffic<'_> {
             tasks.restore_lost_services(self.host);
         }
 
-        self.standby = vec![Connection {
+        self.spare = vec![Connection {
             tasks,
             pod,
             address,
@@ -83,13 +83,13 @@ impl Traffic<'_> {
         ApiTarget::front_proxy(self.tenant, address, pki, &identity, clock, supervisor)
     }
 
-    /// Sends new requests to the standby.
+    /// Sends new requests to the spare.
     pub(super) fn switch(&mut self) {
-        if let Some(standby) = self.standby.pop() {
+        if let Some(spare) = self.spare.pop() {
             self.stop_draining();
-            let previous = standby.tasks.serve(self.host, &self.desired);
+            let previous = spare.tasks.serve(self.host, &self.desired);
             self.draining = previous.map(|target| (target, self.host.clock.mono() + DRAIN_TIMEOUT));
-            self.serving = Some(standby);
+            self.serving = Some(spare);
         }
     }
 
@@ -101,23 +101,23 @@ impl Traffic<'_> {
         })
     }
 
-    pub(super) fn standby(&self) -> Option<Probed<'_>> {
-        self.standby.first().map(|standby| Probed {
-            fingerprint: &standby.pod.fingerprint,
-            is_healthy: standby.tasks.can_take_over(),
-            since: standby.since,
+    pub(super) fn spare(&self) -> Option<Probed<'_>> {
+        self.spare.first().map(|spare| Probed {
+            fingerprint: &spare.pod.fingerprint,
+            is_healthy: spare.tasks.can_take_over(),
+            since: spare.since,
         })
     }
 
-    /// Returns true if the standby could take over at `observed_at`, but its controllers have yet to start.
+    /// Returns true if the spare could take over at `observed_at`, but its controllers have yet to start.
     pub(super) async fn awaits_controllers(&self, observed_at: Duration) -> bool {
-        let has_settled = |standby: &&Connection<Instance>| observed_at >= standby.since + SETTLE_TIME;
-        let settled = self.standby.first().filter(has_settled);
-        let Some(standby) = settled.filter(|standby| standby.tasks.can_take_over()) else {
+        let has_settled = |spare: &&Connection<Instance>| observed_at >= spare.since + SETTLE_TIME;
+        let settled = self.spare.first().filter(has_settled);
+        let Some(spare) = settled.filter(|spare| spare.tasks.can_take_over()) else {
             return false;
         };
 
-        let api = ApiClient::new(standby.tasks.client.clone(), self.host.clock.clone());
+        let api = ApiClient::new(spare.tasks.client.clone(), self.host.clock.clone());
         controllers::are_starting(api).await.unwrap_or_else(|error| {
             // The chart may lack the endpoint, and a tenant's webhook can block it. Neither may prevent an upgrade.
             tracing::info!(tenant = self.tenant, %error, "cannot check the controllers of a new control plane");
@@ -139,7 +139,7 @@ impl Traffic<'_> {
 
     /// Returns the times at which something changes without an event.
     pub(super) fn deadlines(&self) -> [Option<Duration>; 2] {
-        let settled = self.standby.first().map(|standby| standby.since + SETTLE_TIME);
+        let settled = self.spare.first().map(|spare| spare.since + SETTLE_TIME);
         [settled, self.renewal()]
     }
 }

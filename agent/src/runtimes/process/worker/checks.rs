@@ -47,7 +47,7 @@ impl Worker {
         };
         let intent = &config.apply_to(intent);
         let rendered = self.render_with_ports(intent, config.version, slot, ports)?;
-        self.write_standby_files(intent, &rendered)?;
+        self.write_spare_files(intent, &rendered)?;
 
         for (component, spec) in rendered.specs {
             if !component.is_configurable_client() {
@@ -72,7 +72,7 @@ impl Worker {
         component: Component,
         spec: &ProcessSpec,
     ) -> Result<Trial, AgentError> {
-        let Some(mut process) = self.spawn_standby(spec)? else {
+        let Some(mut process) = self.spawn_spare(spec)? else {
             return Ok(Trial::Postponed);
         };
         let trial = self.await_start(intent, component, &mut process).await;

@@ -33,7 +33,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
-use upgrade::{Rendered, StandbyProcess, StandbyRole};
+use upgrade::{Rendered, SpareProcess, SpareRole};
 
 /// Time that a process has to exit after SIGTERM before it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(15);
@@ -108,7 +108,7 @@ pub(super) struct Worker {
     upgrade_permit: Permit,
     /// Digest of the spec of the API server of the active configuration.
     api_spec: Option<String>,
-    standby: Option<StandbyProcess>,
+    spare: Option<SpareProcess>,
     /// Describes a component that an upgrade has replaced, and that has long been running without becoming healthy.
     unhealthy: Option<String>,
     /// The consecutive early exits of each component while the API server was serving.
@@ -154,7 +154,7 @@ impl Worker {
             saved_record: None,
             upgrade_permit: Permit::None,
             api_spec: None,
-            standby: None,
+            spare: None,
             unhealthy: None,
             crashes: BTreeMap::new(),
             startup_permit: None,
@@ -193,7 +193,7 @@ impl Worker {
                 self.next_retry()
             });
 
-            let is_gone = self.observed.removed && self.running.is_empty() && self.standby.is_none();
+            let is_gone = self.observed.removed && self.running.is_empty() && self.spare.is_none();
             if desired.is_none() && adopted && is_gone {
                 self.host.status_cache.remove(&self.tenant);
                 return;
@@ -339,7 +339,7 @@ impl Worker {
                 "adopted a process"
             );
             if name == self.slot().other().api_server_name() {
-                self.adopt_standby(process);
+                self.adopt_spare(process);
             } else if name == self.slot().api_server_name() {
                 self.api_previously_serving = true;
                 self.track(Component::ApiServer, process);
@@ -427,7 +427,7 @@ impl Worker {
             (Step::OpenSocket(epoch), _) => self.open_socket(epoch),
             (Step::Start(component), Some((_, rendered))) => self.start(component, &rendered.active),
             (Step::Stop(components), _) => self.stop(&components).await,
-            (Step::StopStandby, _) => self.stop_standby().await,
+            (Step::StopSpare, _) => self.stop_spare().await,
             (Step::CloseSocket, _) => {
                 self.socket = None;
                 self.network = None;
@@ -523,7 +523,7 @@ impl Worker {
             return Ok(());
         }
 
-        if let (Component::ApiServer, None, Some(socket)) = (component, &self.standby, &self.socket) {
+        if let (Component::ApiServer, None, Some(socket)) = (component, &self.spare, &self.socket) {
             socket.begin_startup(&self.host.targets, &self.host.clock);
         }
         match self.spawn(spec) {
@@ -677,7 +677,7 @@ impl Worker {
 
     /// Registers the active API server as the proxy target and starts its tasks, or updates them.
     fn ensure_api_tasks(&mut self, intent: &TenantIntent) -> Result<(), AgentError> {
-        if let Some(StandbyRole::Candidate { tasks, .. }) = self.standby.as_ref().map(|standby| &standby.role) {
+        if let Some(SpareRole::Candidate { tasks, .. }) = self.spare.as_ref().map(|spare| &spare.role) {
             tasks.update(intent, self.admin.as_ref())?;
         }
 
@@ -740,8 +740,8 @@ impl Worker {
     }
 
     async fn handle_exit(&mut self, exit: &ExitEvent) {
-        if let Some(standby) = self.standby.take_if(|standby| standby.process.record.mark == exit.mark) {
-            return self.handle_standby_exit(standby, &exit.status).await;
+        if let Some(spare) = self.spare.take_if(|spare| spare.process.record.mark == exit.mark) {
+            return self.handle_spare_exit(spare, &exit.status).await;
         }
 
         // A process that was stopped deliberately has already been removed from `running`.

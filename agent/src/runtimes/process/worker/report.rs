@@ -60,7 +60,7 @@ impl Worker {
     fn confirm_keys(&self, intent: &TenantIntent) -> Option<ApplyResult> {
         let api_server = self.running.get(&Component::ApiServer);
         let is_active = api_server.is_some_and(|running| self.api_spec.as_ref() == Some(&running.record.spec));
-        let is_alone = is_active && self.was_ready && self.standby.is_none();
+        let is_alone = is_active && self.was_ready && self.spare.is_none();
         config::confirm_keys(self.rollout()?, intent, is_alone)
     }
 

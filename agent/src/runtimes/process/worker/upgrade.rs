@@ -1,4 +1,4 @@
-//! The worker's part in upgrades: rendering two configurations, and the API server in the standby slot.
+//! The worker's part in upgrades: rendering two configurations, and the API server in the spare slot.
 
 use super::checks::Trial;
 use super::{RunningProcess, STOP_GRACE, Worker};
@@ -10,7 +10,7 @@ use crate::proxy::api_proxy::ApiTarget;
 use crate::runtimes::KubernetesVersions;
 use crate::runtimes::config::{self, Config};
 use crate::runtimes::process::observation::observe;
-use crate::runtimes::process::plan::{ComponentState, Plan, Standby};
+use crate::runtimes::process::plan::{ComponentState, Plan, Spare};
 use crate::runtimes::process::record::Record;
 use crate::runtimes::rollout::{Action, Activity, Previous, Rollout, Upgrade};
 use crate::tenant::api_tasks::{ApiTasks, keys};
@@ -42,12 +42,12 @@ pub(super) struct Rendered {
 }
 
 /// An API server that receives no new requests.
-pub(super) struct StandbyProcess {
+pub(super) struct SpareProcess {
     pub(super) process: RunningProcess,
-    pub(super) role: StandbyRole,
+    pub(super) role: SpareRole,
 }
 
-pub(super) enum StandbyRole {
+pub(super) enum SpareRole {
     /// It runs the candidate of the rollout.
     Candidate { tasks: Box<ApiTasks> },
     /// It was replaced, and finishes the requests to `target`. Without a target it has none, and is only stopped.
@@ -207,17 +207,17 @@ impl Worker {
     /// Updates what the planner knows about the upgrade.
     pub(super) fn observe_upgrade(&mut self) {
         let now = self.host.clock.mono();
-        self.observed.standby = self.standby.as_ref().map(|standby| match &standby.role {
-            StandbyRole::Candidate { tasks } => Standby::Candidate {
-                spec: standby.process.record.spec.clone(),
+        self.observed.spare = self.spare.as_ref().map(|spare| match &spare.role {
+            SpareRole::Candidate { tasks } => Spare::Candidate {
+                spec: spare.process.record.spec.clone(),
                 ready: tasks.can_take_over(),
-                failure: (now >= standby.process.since + CANDIDATE_TIMEOUT).then(|| {
+                failure: (now >= spare.process.since + CANDIDATE_TIMEOUT).then(|| {
                     let seconds = CANDIDATE_TIMEOUT.as_secs();
                     let reason = tasks.health.borrow().message.clone();
                     format!("the new configuration was not ready after {seconds} s: {reason}")
                 }),
             },
-            StandbyRole::Retired { target, deadline } => Standby::Draining {
+            SpareRole::Retired { target, deadline } => Spare::Draining {
                 idle: target.as_ref().is_none_or(|target| target.is_idle()),
                 deadline: *deadline,
             },
@@ -230,8 +230,8 @@ impl Worker {
 
     /// Returns the stage of the upgrade, if there is one.
     pub(super) fn upgrade_stage(&self) -> Option<UpgradeStage> {
-        let previous = match self.standby.as_ref().map(|standby| &standby.role) {
-            Some(StandbyRole::Retired { target: Some(_), .. }) => Previous::Draining,
+        let previous = match self.spare.as_ref().map(|spare| &spare.role) {
+            Some(SpareRole::Retired { target: Some(_), .. }) => Previous::Draining,
             _ => Previous::Gone,
         };
         self.rollout()?.stage(Activity {
@@ -291,12 +291,12 @@ impl Worker {
         }
     }
 
-    /// Takes over the standby API server of an earlier agent, only to stop it. If it was a candidate, it has lost its
+    /// Takes over the spare API server of an earlier agent, only to stop it. If it was a candidate, it has lost its
     /// store while it started, and a new one has better chances.
-    pub(super) fn adopt_standby(&mut self, process: Process) {
-        self.standby = Some(StandbyProcess {
+    pub(super) fn adopt_spare(&mut self, process: Process) {
+        self.spare = Some(SpareProcess {
             process: self.watch_exit(process),
-            role: StandbyRole::Retired {
+            role: SpareRole::Retired {
                 target: None,
                 deadline: Duration::ZERO,
             },
@@ -320,9 +320,9 @@ impl Worker {
         match self.spawn_candidate(&config.apply_to(intent), rendered) {
             Ok(None) => self.requeue_candidate(),
             Ok(Some((process, tasks))) => {
-                self.standby = Some(StandbyProcess {
+                self.spare = Some(SpareProcess {
                     process: self.watch_exit(process),
-                    role: StandbyRole::Candidate { tasks: Box::new(tasks) },
+                    role: SpareRole::Candidate { tasks: Box::new(tasks) },
                 });
             }
             Err(error) => self.record_failure(error_chain(&error)),
@@ -337,18 +337,14 @@ impl Worker {
         let Some(spec) = rendered.specs.get(&Component::ApiServer) else {
             return Ok(None);
         };
-        self.write_standby_files(intent, rendered)?;
+        self.write_spare_files(intent, rendered)?;
         let address = SocketAddr::new(self.host.info.address, spec.ports.first().copied().unwrap_or_default());
         let tasks = ApiTasks::start(&self.host, intent, self.admin.as_ref(), address, Origin::Candidate)?;
-        Ok(self.spawn_standby(spec)?.map(|process| (process, tasks)))
+        Ok(self.spawn_spare(spec)?.map(|process| (process, tasks)))
     }
 
     /// Writes the files of `intent`, which was rendered for the free slot.
-    pub(super) fn write_standby_files(
-        &self,
-        intent: &TenantIntent,
-        rendered: &RenderedTenant,
-    ) -> Result<(), AgentError> {
+    pub(super) fn write_spare_files(&self, intent: &TenantIntent, rendered: &RenderedTenant) -> Result<(), AgentError> {
         files::private_dir(&self.dir.clone().with_slot(self.slot().other()).conf())?;
         for (path, content) in &rendered.files {
             files::write_if_changed(path, content.as_bytes())?;
@@ -364,7 +360,7 @@ impl Worker {
     }
 
     /// Starts a process in the free slot. Returns `None` if its port or the sandbox must be set up first.
-    pub(super) fn spawn_standby(&mut self, spec: &ProcessSpec) -> Result<Option<Process>, AgentError> {
+    pub(super) fn spawn_spare(&mut self, spec: &ProcessSpec) -> Result<Option<Process>, AgentError> {
         if !self.ensure_free_port(spec)? {
             return Ok(None);
         }
@@ -381,10 +377,10 @@ impl Worker {
 
     /// Sends new requests to the candidate, and lets the old API server finish those that it has.
     fn switch(&mut self, version: Version) {
-        let Some(StandbyProcess {
+        let Some(SpareProcess {
             process,
-            role: StandbyRole::Candidate { tasks },
-        }) = self.standby.take()
+            role: SpareRole::Candidate { tasks },
+        }) = self.spare.take()
         else {
             return;
         };
@@ -399,9 +395,9 @@ impl Worker {
         self.observed.components.insert(Component::ApiServer, state);
         let deadline = self.host.clock.mono() + DRAIN_TIMEOUT;
         let old = self.running.insert(Component::ApiServer, process);
-        self.standby = old.map(|process| StandbyProcess {
+        self.spare = old.map(|process| SpareProcess {
             process,
-            role: StandbyRole::Retired { target, deadline },
+            role: SpareRole::Retired { target, deadline },
         });
     }
 
@@ -415,36 +411,36 @@ impl Worker {
         }
     }
 
-    /// Stops the standby API server.
-    pub(super) async fn stop_standby(&mut self) -> Result<(), AgentError> {
-        let Some(standby) = &self.standby else { return Ok(()) };
+    /// Stops the spare API server.
+    pub(super) async fn stop_spare(&mut self) -> Result<(), AgentError> {
+        let Some(spare) = &self.spare else { return Ok(()) };
 
         // Only an API server that has had users needs time to shut down.
         let mut grace = Duration::ZERO;
-        if let StandbyRole::Retired {
+        if let SpareRole::Retired {
             target: Some(target), ..
-        } = &standby.role
+        } = &spare.role
         {
             target.close();
             grace = STOP_GRACE;
         }
 
-        let records = vec![standby.process.record.clone()];
+        let records = vec![spare.process.record.clone()];
         let stopped = process::stop_records(&self.dir.run(), records, grace, &*self.host.clock).await;
         stopped.map_err(self.process_error())?;
 
-        tracing::info!(tenant = self.tenant, "stopped the standby API server");
-        self.standby = None;
+        tracing::info!(tenant = self.tenant, "stopped the spare API server");
+        self.spare = None;
         self.requeue_candidate();
         Ok(())
     }
 
-    /// Handles the exit of the standby API server with `status`.
-    pub(super) async fn handle_standby_exit(&mut self, StandbyProcess { process, role }: StandbyProcess, status: &str) {
+    /// Handles the exit of the spare API server with `status`.
+    pub(super) async fn handle_spare_exit(&mut self, SpareProcess { process, role }: SpareProcess, status: &str) {
         let message = self.exit_message(Component::ApiServer, &process, status);
         match role {
-            StandbyRole::Candidate { .. } => self.record_failure(format!("the new {message}")),
-            StandbyRole::Retired { target, .. } => target.iter().for_each(|target| target.close()),
+            SpareRole::Candidate { .. } => self.record_failure(format!("the new {message}")),
+            SpareRole::Retired { target, .. } => target.iter().for_each(|target| target.close()),
         }
         self.clean_up(&process.record).await;
     }

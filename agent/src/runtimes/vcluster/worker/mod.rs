@@ -451,9 +451,9 @@ impl<'a> Worker<'a> {
             .as_ref()
             .is_some_and(|(error, _)| is_exhausted || !error.retryable());
 
-        let standby = self.traffic.standby().map(|standby| Probed {
-            is_healthy: standby.is_healthy && !self.attempt.awaits_controllers,
-            ..standby
+        let spare = self.traffic.spare().map(|spare| Probed {
+            is_healthy: spare.is_healthy && !self.attempt.awaits_controllers,
+            ..spare
         });
         let epochs = self.record.epoch.zip(self.grant.as_ref());
 
@@ -465,7 +465,7 @@ impl<'a> Worker<'a> {
             is_prepared: self.observed_at < self.attempt.prepare_at,
             is_from_other_epoch: epochs.is_some_and(|(prepared, grant)| prepared != grant.epoch()),
             serving: self.traffic.serving(),
-            standby,
+            spare,
             is_draining: self.is_draining(),
             is_stuck: cannot_change || self.is_overdue(),
             obstacle,
@@ -547,7 +547,7 @@ impl<'a> Worker<'a> {
         }
 
         // Every other change of the record precedes one that the watches see.
-        let awaits_leader = !self.is_leader && (self.record.removing || !self.traffic.standby.is_empty());
+        let awaits_leader = !self.is_leader && (self.record.removing || !self.traffic.spare.is_empty());
         if awaits_leader || attempt.awaits_controllers {
             deadlines.push(clock.mono() + POLL_INTERVAL);
         }

@@ -70,7 +70,7 @@ impl Worker<'_> {
             Previous::Gone
         };
         let stage = self.record.rollout.as_ref()?.stage(Activity {
-            is_settling: self.traffic.standby().is_some(),
+            is_settling: self.traffic.spare().is_some(),
             previous,
             can_verify: false,
         })?;
