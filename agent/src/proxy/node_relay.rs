@@ -33,18 +33,26 @@ pub async fn dial_from_node(
 }
 
 /// Connects a node to the API server of `tenant`. TLS is end to end, so the agent adds no credentials. The connection
-/// ends when that API server is stopped or replaced.
+/// ends when that API server is stopped or replaced, or when the tenant begins to leave this host.
+///
+/// Every error is [`DialError::Unavailable`], because the tenant's other host may accept the connection.
 pub(crate) async fn dial_api_server(targets: &Targets, tenant: &str, clock: &dyn Clock) -> Result<Upstream, DialError> {
-    let Some(target) = targets.get(tenant).filter(|target| target.is_open()) else {
-        return Err(DialError::Failed(
-            "the API server of the tenant cluster is not running; it may be starting or asleep".to_owned(),
-        ));
-    };
-    match timeout(clock, CONNECT_TIMEOUT, target.connect_tcp()).await {
-        Ok(Ok((stream, closed))) => Ok(Upstream {
-            io: TunnelIo::new(stream),
-            until: closed.cancelled_owned().boxed(),
-        }),
+    let admission = targets
+        .admit(tenant)
+        .map_err(|reason| DialError::Unavailable(format!("the tenant cluster cannot be reached: {reason}")))?;
+
+    let connected = timeout(clock, CONNECT_TIMEOUT, admission.target.connect_tcp()).await;
+    match connected {
+        Ok(Ok((stream, closed))) => {
+            let leaving = admission.leaving.clone();
+            let until = async move {
+                closed.run_until_cancelled(leaving.cancelled()).await;
+            };
+            Ok(Upstream {
+                io: TunnelIo::new(stream),
+                until: until.boxed(),
+            })
+        }
         Ok(Err(TargetError::Connect { source, .. })) => Err(not_accepting(&source)),
         Ok(Err(error)) => Err(not_accepting(&error)),
         Err(elapsed) => Err(not_accepting(&elapsed)),
@@ -52,7 +60,7 @@ pub(crate) async fn dial_api_server(targets: &Targets, tenant: &str, clock: &dyn
 }
 
 fn not_accepting(reason: &dyn std::fmt::Display) -> DialError {
-    DialError::Failed(format!(
+    DialError::Unavailable(format!(
         "the API server of the tenant cluster does not accept connections: {reason}"
     ))
 }
@@ -94,5 +102,12 @@ mod tests {
         assert!((&mut upstream.until).now_or_never().is_none());
         targets.remove("t1");
         assert!(upstream.until.now_or_never().is_some());
+
+        let target = ApiTarget::new("t1", address, &pki, clock.clone(), Supervisor::default()).unwrap();
+        targets.set(target).open();
+        let upstream = dial_api_server(&targets, "t1", &*clock).await.unwrap();
+        assert!(targets.drain("t1"), "a node connection must not delay a move");
+        assert!(upstream.until.now_or_never().is_some());
+        assert!(dial_api_server(&targets, "t1", &*clock).await.unwrap_err().retryable());
     }
 }

@@ -1,7 +1,7 @@
 //! Probes a tenant's API server, and opens its readiness gate.
 //!
 //! A starting kube-apiserver listens before its default roles exist, and denies requests until they do. While the gate
-//! is closed, users get a 503 with `Retry-After`, which clients retry, instead of a 403, which they treat as final.
+//! is closed, the agent refuses requests, which gateways repeat. Clients would treat a 403 as final.
 //!
 //! Nothing that the tenant can change keeps the gate closed (docs/design/isolation.md#repair). The probe only reads,
 //! as a member of `system:masters`. It makes one attempt to create the bootstrap objects, and goes on if that fails.

@@ -148,7 +148,7 @@ async fn serve(mut request: Request<Incoming>, recorded: Arc<Recorded>) -> Resul
             .header("Location", "https://evil/")
             .body(empty_body())
             .unwrap(),
-        "/forever" => {
+        _ if path.starts_with("/forever") => {
             let first = futures::stream::once(async { Ok(hyper::body::Frame::data(Bytes::from_static(b"event\n"))) });
             let stream = futures::StreamExt::chain(first, futures::stream::pending());
             response
@@ -262,6 +262,15 @@ impl Fixture {
 
 fn tenant() -> Target {
     Target::Tenant { id: TENANT.into() }
+}
+
+/// Asserts that the gateway may repeat the request, which was refused for `cause`.
+fn assert_refused(mut response: Response<Body>, cause: &str) {
+    let refusal = take_refusal(&mut response);
+    assert!(
+        matches!(&refusal, Some(TunnelError::NotDialed { reason, .. }) if reason.contains(cause)),
+        "{refusal:?}"
+    );
 }
 
 async fn text(response: Response<Body>) -> String {
@@ -452,10 +461,7 @@ async fn unsent_requests_are_retryable_and_lost_requests_are_not() {
         .set(ApiTarget::new(TENANT, unused_address, &pki, clock.clone(), Supervisor::default()).unwrap())
         .open();
     let response = setup.proxy.request(setup.get("/a"), empty_body()).await;
-    assert_eq!(
-        (response.status(), &response.headers()["retry-after"]),
-        (StatusCode::SERVICE_UNAVAILABLE, &HeaderValue::from(1))
-    );
+    assert_refused(response, "does not accept connections");
     // An API server that reads the request and closes the connection.
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let spec = LeafSpec {
@@ -515,13 +521,33 @@ async fn requests_do_not_reach_a_target_that_is_not_open() {
         panic!("unexpected protocol switch")
     };
     for response in [response, upgrade] {
-        assert_eq!(
-            (response.status(), &response.headers()["retry-after"]),
-            (StatusCode::SERVICE_UNAVAILABLE, &HeaderValue::from(1))
-        );
-        assert!(text(response).await.contains("is being started"));
+        assert_refused(response, "is being started");
     }
     assert_eq!(setup.connections(), 0);
+}
+
+#[tokio::test]
+async fn leaving_tenant_ends_watches_and_waits_only_for_ordinary_requests() {
+    let setup = setup().await;
+    let request = setup.proxy.request(setup.get("/forever"), empty_body()).await;
+    let log = setup
+        .proxy
+        .request(setup.get("/forever?follow=true"), empty_body())
+        .await;
+    let mut watch = setup
+        .proxy
+        .request(setup.get("/forever?watch=true"), empty_body())
+        .await;
+    watch.body_mut().frame().await.unwrap().unwrap();
+
+    assert!(!setup.targets.drain(TENANT));
+    assert_eq!(text(watch).await, "");
+    assert_refused(setup.proxy.request(setup.get("/a"), empty_body()).await, "is leaving");
+    assert_eq!(setup.requests(), 3);
+
+    drop(request);
+    assert!(setup.targets.drain(TENANT));
+    assert!(log.into_body().frame().await.unwrap().is_ok());
 }
 
 #[tokio::test]
@@ -540,7 +566,7 @@ async fn redirects_and_missing_targets_return_errors() {
         .proxy
         .request(setup.head(ann(), other, "/api", &[]), empty_body())
         .await;
-    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_refused(response, "is not running");
 }
 
 const SPDY: [(&str, &str); 2] = [

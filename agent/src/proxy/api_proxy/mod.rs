@@ -13,6 +13,7 @@ mod policy;
 mod quota;
 mod target;
 mod token;
+mod watches;
 
 pub use headers::{ForwardError, IdentityHeaders, request_headers, response_headers, upgrade_protocol};
 pub use policy::check as check_policy;
@@ -36,6 +37,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use target::InFlight;
+use tokio_util::sync::CancellationToken;
 
 /// Maximum body size of a response that rejects an upgrade.
 const MAX_REJECTION_BYTES: usize = 1 << 20;
@@ -67,6 +69,34 @@ struct Admitted {
     caller: Arc<VerifiedAssertion>,
     target: Arc<ApiTarget>,
     in_flight: InFlight,
+    /// Cancelled when the tenant begins to leave this host. `None` for the connected cluster.
+    leaving: Option<CancellationToken>,
+}
+
+/// The reason why a request is not forwarded.
+enum Rejection {
+    /// The caller receives this status.
+    Status(Box<Status>),
+    /// This host cannot serve the tenant now. The gateway may repeat the request, also on another host.
+    Refused { peer: String, reason: &'static str },
+}
+
+impl From<Box<Status>> for Rejection {
+    fn from(status: Box<Status>) -> Self {
+        Self::Status(status)
+    }
+}
+
+impl Rejection {
+    fn into_response(self) -> Response<Body> {
+        match self {
+            Self::Status(status) => status_response(&status),
+            Self::Refused { peer, reason } => refuse(TunnelError::NotDialed {
+                peer,
+                reason: reason.to_owned(),
+            }),
+        }
+    }
 }
 
 impl ApiProxy {
@@ -105,9 +135,10 @@ impl ApiProxy {
             caller,
             target,
             in_flight,
+            leaving,
         } = match self.admit(&head) {
             Ok(admitted) => admitted,
-            Err(status) => return status_response(&status),
+            Err(rejection) => return rejection.into_response(),
         };
         let mut request = match build_request(&head, &caller.claims.principal, &target) {
             Ok(request) => request,
@@ -125,9 +156,13 @@ impl ApiProxy {
             Ok(response) if response.headers().contains_key(CONTENT_LENGTH) => {
                 forward_response(response, &target, in_flight)
             }
-            // A stream may never end, so an upgrade does not wait for it.
+            // A stream may never end, so neither an upgrade nor a move waits for it.
             Ok(response) if coalesce::is_streaming(&head.path_and_query) => {
-                forward_response(response, &target, InFlight::default())
+                let response = forward_response(response, &target, InFlight::default());
+                match leaving.filter(|_| watches::is_watch(&head.path_and_query)) {
+                    Some(leaving) => response.map(|body| watches::until(leaving, body)),
+                    None => response,
+                }
             }
             Ok(response) => {
                 let (parts, body) = forward_response(response, &target, in_flight).into_parts();
@@ -154,6 +189,7 @@ impl ApiProxy {
                 caller,
                 target,
                 in_flight,
+                ..
             } = admitted;
             let protocol = upgrade_protocol(&head.headers).map_err(|error| bad_request(&error))?;
             let mut request = build_request(&head, &caller.claims.principal, &target)?;
@@ -167,7 +203,7 @@ impl ApiProxy {
         });
         let (target, protocol, request, _in_flight) = match admitted {
             Ok(admitted) => admitted,
-            Err(status) => return UpgradeOutcome::NotSwitched(status_response(&status)),
+            Err(rejection) => return UpgradeOutcome::NotSwitched(rejection.into_response()),
         };
         match target.send_dedicated(request).await {
             Ok(response) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
@@ -212,7 +248,7 @@ impl ApiProxy {
     }
 
     /// Authenticates the caller and resolves the target API server.
-    fn admit(&self, head: &RequestHead) -> ApiResult<Admitted> {
+    fn admit(&self, head: &RequestHead) -> Result<Admitted, Rejection> {
         let caller = self.authenticate(head)?;
         match &head.target {
             Target::Cluster => match &self.cluster_api {
@@ -220,35 +256,30 @@ impl ApiProxy {
                     caller,
                     target: cluster_api.get()?,
                     in_flight: InFlight::default(),
+                    leaving: None,
                 }),
-                None => Err(no_cluster_api(&self.cluster)),
+                None => Err(no_cluster_api(&self.cluster).into()),
             },
             Target::Logs { .. } | Target::GpuSamples => {
                 let text = "logs and samples must be read with a plain GET request, without a protocol upgrade";
-                Err(Box::new(Status::new(Reason::BadRequest, text)))
+                Err(Box::new(Status::new(Reason::BadRequest, text)).into())
             }
             Target::Tenant { id } | Target::TenantWithToken { id } => {
-                let (target, in_flight) = self
-                    .targets
-                    .admit(id)
-                    .ok_or_else(|| unavailable(&tenant_display_name(id), "it does not run on this host yet"))?;
-                if !target.is_open() {
-                    return Err(unavailable(target.display_name(), "its API server is being started"));
-                }
-                if matches!(head.target, Target::Tenant { .. }) {
-                    return Ok(Admitted {
-                        caller,
-                        target,
-                        in_flight,
-                    });
-                }
+                let admission = self.targets.admit(id).map_err(|reason| Rejection::Refused {
+                    peer: tenant_display_name(id),
+                    reason,
+                })?;
 
-                let anonymous = target.anonymous();
-                let target = anonymous.ok_or_else(|| unavailable(target.display_name(), "it accepts no tokens"))?;
+                let mut target = admission.target;
+                if matches!(head.target, Target::TenantWithToken { .. }) {
+                    let anonymous = target.anonymous();
+                    target = anonymous.ok_or_else(|| unavailable(target.display_name(), "it accepts no tokens"))?;
+                }
                 Ok(Admitted {
                     caller,
                     target,
-                    in_flight,
+                    in_flight: admission.in_flight,
+                    leaving: Some(admission.leaving),
                 })
             }
         }
@@ -418,6 +449,15 @@ pub(crate) fn unavailable(target_name: &str, reason: &str) -> Box<Status> {
 
 fn error_response(head: &RequestHead, target: &ApiTarget, error: TargetError) -> Response<Body> {
     tracing::debug!(api_server = target.display_name(), request_id = head.request_id, %error, "a request failed");
+
+    // The limit on connections is the tenant's own, so its callers must learn of it.
+    let is_down = error.certainly_not_sent() && !matches!(error, TargetError::Busy);
+    if is_down && !target.tenant().is_empty() {
+        return refuse(TunnelError::NotDialed {
+            peer: target.display_name().to_owned(),
+            reason: error.to_string(),
+        });
+    }
     if error.certainly_not_sent() {
         // Nothing was sent, so the client can safely retry any request.
         return status_response(&unavailable(target.display_name(), &error.to_string()));

@@ -166,10 +166,11 @@ impl fmt::Debug for ApiTarget {
     }
 }
 
-/// Guard that counts a request as in flight, so that its API server is not stopped by an upgrade.
+/// Guard that counts a request as in flight, so that an upgrade or a move waits for it.
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
-    _count: Option<Arc<()>>,
+    _of_target: Option<Arc<()>>,
+    _of_tenant: Option<Arc<()>>,
 }
 
 /// An API server target that may not be resolved yet.
@@ -686,20 +687,37 @@ impl Drop for ConnectionGuard {
     }
 }
 
+/// The API server that receives the requests of a tenant, and what stays when another one replaces it.
+#[derive(Debug)]
+struct Registration {
+    target: Arc<ApiTarget>,
+    /// Shared with each [`InFlight`] of the tenant.
+    in_flight: Arc<()>,
+    leaving: CancellationToken,
+}
+
+/// The right of one request or node connection to use an API server.
+pub(crate) struct Admission {
+    pub(crate) target: Arc<ApiTarget>,
+    pub(super) in_flight: InFlight,
+    /// Cancelled when the tenant begins to leave this host.
+    pub(crate) leaving: CancellationToken,
+}
+
 /// The API servers on this host, by tenant.
 #[derive(Debug, Default)]
 pub struct Targets {
-    by_tenant: Mutex<BTreeMap<String, Arc<ApiTarget>>>,
+    by_tenant: Mutex<BTreeMap<String, Registration>>,
 }
 
 impl Targets {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<ApiTarget>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Registration>> {
         self.by_tenant.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the API server of `tenant`.
     pub fn get(&self, tenant: &str) -> Option<Arc<ApiTarget>> {
-        self.lock().get(tenant).cloned()
+        self.lock().get(tenant).map(|registered| registered.target.clone())
     }
 
     /// Waits until `tenant` admits requests, at most for `limit`, which may change meanwhile.
@@ -710,19 +728,54 @@ impl Targets {
         }
     }
 
-    /// Returns the API server of `tenant` for a request. The request is counted before the target can be replaced.
-    pub(super) fn admit(&self, tenant: &str) -> Option<(Arc<ApiTarget>, InFlight)> {
+    /// Returns the API server of `tenant` for a request, or the reason why there is none. The request is counted before
+    /// the target can be replaced, and before the tenant can begin to leave.
+    pub(crate) fn admit(&self, tenant: &str) -> Result<Admission, &'static str> {
         let targets = self.lock();
-        let target = targets.get(tenant)?;
-        let in_flight = InFlight {
-            _count: Some(target.in_flight.clone()),
+        let registered = targets.get(tenant).ok_or("its API server is not running")?;
+        if registered.leaving.is_cancelled() {
+            return Err("it is leaving this host");
+        }
+        if !registered.target.is_open() {
+            return Err("its API server is being started");
+        }
+
+        Ok(Admission {
+            target: registered.target.clone(),
+            in_flight: InFlight {
+                _of_target: Some(registered.target.in_flight.clone()),
+                _of_tenant: Some(registered.in_flight.clone()),
+            },
+            leaving: registered.leaving.clone(),
+        })
+    }
+
+    /// Refuses new requests and node connections for `tenant` until it is removed, and ends its watches and node
+    /// connections. Returns true if no request is in flight. Other streams continue, and do not count.
+    pub fn drain(&self, tenant: &str) -> bool {
+        let targets = self.lock();
+        let Some(registered) = targets.get(tenant) else {
+            return true;
         };
-        Some((target.clone(), in_flight))
+        registered.leaving.cancel();
+        Arc::strong_count(&registered.in_flight) == 1
     }
 
     /// Registers `target`, and returns the target that it replaces. That one keeps its connections until it is closed.
     pub fn switch(&self, target: Arc<ApiTarget>) -> Option<Arc<ApiTarget>> {
-        self.lock().insert(target.tenant.clone(), target)
+        let mut targets = self.lock();
+        if let Some(registered) = targets.get_mut(&target.tenant) {
+            return Some(std::mem::replace(&mut registered.target, target));
+        }
+
+        let tenant = target.tenant.clone();
+        let registered = Registration {
+            target,
+            in_flight: Arc::default(),
+            leaving: CancellationToken::new(),
+        };
+        targets.insert(tenant, registered);
+        None
     }
 
     /// Registers `target` and aborts the connections of the target that it replaces.
@@ -738,7 +791,7 @@ impl Targets {
     pub fn remove(&self, tenant: &str) {
         let removed = self.lock().remove(tenant);
         if let Some(removed) = removed {
-            removed.close();
+            removed.target.close();
         }
     }
 }

@@ -12,8 +12,9 @@ use hanse_testkit::{eventually, lease_port};
 use hanse_tunnel::assertion::{Claims, Signer};
 use hanse_tunnel::{
     AgentEvents, Body, RequestHead, StoreHead, Target, TunnelError, UpgradeOutcome, Uplink, empty_body, refuse,
+    take_refusal,
 };
-use http::{Request, Response, Uri};
+use http::{Request, Response, StatusCode, Uri};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
@@ -200,6 +201,17 @@ impl FakeGateway {
     }
 }
 
+/// Turns a refusal that is safe to repeat into status 503, as a gateway does that has no other host.
+fn translate_refusal(mut response: Response<Body>) -> Response<Body> {
+    if take_refusal(&mut response).is_some_and(|error| error.certainly_not_delivered()) {
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        response
+            .headers_mut()
+            .insert(http::header::RETRY_AFTER, http::HeaderValue::from(1));
+    }
+    response
+}
+
 async fn serve(gateway: Arc<FakeGateway>, mut request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
     let Some(agent) = gateway.agent.upgrade() else {
         return Ok(refuse(TunnelError::NotConnected { peer: "eu".into() }));
@@ -210,11 +222,11 @@ async fn serve(gateway: Arc<FakeGateway>, mut request: Request<Incoming>) -> Res
             .into_body()
             .map_err(|error| TunnelError::Body(error.into()))
             .boxed_unsync();
-        return Ok(agent.request("eu-1", head, body).await);
+        return Ok(translate_refusal(agent.request("eu-1", head, body).await));
     }
     let head = gateway.head(&request, true);
     match agent.upgrade("eu-1", head).await {
-        UpgradeOutcome::NotSwitched(response) => Ok(response),
+        UpgradeOutcome::NotSwitched(response) => Ok(translate_refusal(response)),
         UpgradeOutcome::Switched { response, mut io } => {
             let client = hyper::upgrade::on(&mut request);
             tokio::spawn(async move {
