@@ -97,9 +97,8 @@ fn is_complete(cache: &StatusCache, intent: &Intent, present: &[String]) -> bool
     }
     intent.tenants.iter().all(|wanted| {
         let report = tenants.iter().find(|report| report.tenant == wanted.tenant);
-        report.is_some_and(|it| {
-            it.objects.is_some() || wanted.objects_digest.is_empty() || it.state != TenantState::Ready
-        })
+        let applies_objects = wanted.role.runs_controllers() && !wanted.objects_digest.is_empty();
+        report.is_some_and(|it| it.objects.is_some() || !applies_objects || it.state != TenantState::Ready)
     }) && intent.spaces.iter().all(|wanted| {
         let report = spaces.iter().find(|report| report.space == wanted.space);
         report.is_some_and(|it| it.objects.is_some() || wanted.objects_digest.is_empty())

@@ -1,5 +1,6 @@
 //! The tasks that belong to one API server of a tenant, whichever runtime started it: its probe, and once it receives
-//! requests, the reconcilers of what the agent maintains inside the tenant. Only the leader runs those.
+//! requests, the reconcilers of what the agent maintains inside the tenant. Only the leader runs those, and
+//! only while the host's role includes the controllers.
 
 use super::health::{self, Health, Origin, Probe};
 use super::nodes::NodeTask;
@@ -9,6 +10,7 @@ use super::simulated_nodes::DesiredNodes;
 use super::{Host, deprecated_apis, objects, secret_sync};
 use crate::error::AgentError;
 use crate::proxy::api_proxy::ApiTarget;
+use crate::replica::leadership::Leadership;
 use crate::store::key_space::KeySpace;
 use crate::store::{relocated_services, start_blockers};
 use hanse_api::fleet::intent::{KeyPair, TenantIntent, TenantPki};
@@ -45,6 +47,36 @@ pub(crate) fn keys(intent: &TenantIntent) -> Result<&TenantPki, AgentError> {
     })
 }
 
+/// Runs `work` from the first role of this host that includes the controllers, until the next one that does not. A host
+/// gets them back only with a new epoch, and so with another API server.
+fn with_controllers<F: Future<Output = Result<(), AgentError>>>(
+    desired: &watch::Receiver<Option<TenantIntent>>,
+    work: F,
+) -> impl Future<Output = Result<(), AgentError>> + use<F> {
+    let mut desired = desired.clone();
+    let work = Box::pin(work);
+    async move {
+        await_role(&mut desired, true).await;
+        tokio::select! {
+            biased;
+            () = await_role(&mut desired, false) => Ok(()),
+            result = work => result,
+        }
+    }
+}
+
+/// Waits for an intent whose role runs the controllers, or for one whose role does not.
+async fn await_role(desired: &mut watch::Receiver<Option<TenantIntent>>, runs_controllers: bool) {
+    let has_role = |intent: &Option<TenantIntent>| {
+        let role = intent.as_ref().map(|intent| intent.role);
+        role.is_some_and(|role| role.runs_controllers() == runs_controllers)
+    };
+    let is_closed = desired.wait_for(has_role).await.is_err();
+    if is_closed {
+        std::future::pending::<()>().await;
+    }
+}
+
 impl ApiTasks {
     /// Starts to probe the API server at `address`. `renewed` is the agent's latest client certificate for it.
     pub(crate) fn start(
@@ -73,6 +105,13 @@ impl ApiTasks {
         let (nodes, nodes_rx) = watch::channel(DesiredNodes::of(intent));
         let (health_tx, health) = watch::channel(Health::default());
         let (blockers_tx, blockers) = watch::channel(Vec::new());
+
+        // A standby leaves the bootstrap objects to the primary, as a follower leaves them to its leader.
+        let leadership = if intent.role.runs_controllers() {
+            host.leadership.clone()
+        } else {
+            Leadership::follower()
+        };
         let probe = Probe {
             target: target.clone(),
             address,
@@ -80,7 +119,7 @@ impl ApiTasks {
             pki: pki.clone(),
             clock: host.clock.clone(),
             nodes: nodes_rx,
-            leadership: host.leadership.clone(),
+            leadership,
             blockers,
         };
 
@@ -108,6 +147,8 @@ impl ApiTasks {
 
     /// Removes the tenant's objects from the path of the API server whenever that does not serve. Publishes the
     /// objects that may still be in its way to `blockers`.
+    ///
+    /// A standby does this too, or a tenant could prevent its own move. Each edit compares revisions.
     fn unblock_starts(&self, host: &Host, blockers: watch::Sender<Vec<String>>) {
         let keys = self.key_space.clone();
         let mut health = self.health.clone();
@@ -175,7 +216,7 @@ impl ApiTasks {
     ) -> Option<Arc<ApiTarget>> {
         let tenant = self.target.tenant();
         let repairer = Repairer::new(host, tenant, desired, &self.health, &self.client);
-        self.reconcile(host, "repair", repairer.run());
+        self.reconcile(host, "repair", with_controllers(desired, repairer.run()));
 
         // An external tenant gets nothing else. Its administrators need not be members of the project.
         let is_external = desired
@@ -187,7 +228,8 @@ impl ApiTasks {
         }
 
         let object_syncer = objects::ObjectSyncer::new(host, tenant, desired, &self.health);
-        self.reconcile(host, "objects", object_syncer.run(self.client.clone()));
+        let objects = object_syncer.run(self.client.clone());
+        self.reconcile(host, "objects", with_controllers(desired, objects));
 
         let secret_syncer = secret_sync::SecretSyncer {
             scope: secret_sync::SecretScope::default(),
@@ -198,14 +240,19 @@ impl ApiTasks {
             clock: host.clock.clone(),
             rng: host.rng.clone(),
         };
-        self.reconcile(host, "secrets", secret_syncer.run(self.client.clone()));
+        let secrets = secret_syncer.run(self.client.clone());
+        self.reconcile(host, "secrets", with_controllers(desired, secrets));
 
         let api = ApiClient::new(self.client.clone(), host.clock.clone());
         let recorder = deprecated_apis::run(self.key_space.clone(), api, desired.clone());
-        self.reconcile(host, "deprecated APIs", recorder);
+        self.reconcile(host, "deprecated APIs", with_controllers(desired, recorder));
 
         let reissuer = Reissuer::new(host, desired, &self.health, &self.client);
-        self.reconcile(host, "certificates and tokens", reissuer.run());
+        self.reconcile(
+            host,
+            "certificates and tokens",
+            with_controllers(desired, reissuer.run()),
+        );
 
         let node_task = NodeTask::new(host, tenant, desired, &self.health);
         self.while_serving(host, "nodes", node_task.run(self.client_without_retries.clone()));
@@ -268,5 +315,58 @@ impl ApiTasks {
 impl Drop for ApiTasks {
     fn drop(&mut self) {
         self.stop.cancel();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt as _;
+    use hanse_api::fleet::HostRole::{Leaving, Primary, Sole, Standby};
+
+    #[test]
+    fn reconcilers_run_only_while_the_role_includes_the_controllers() {
+        for steps in [
+            [
+                (Some(Standby), false),
+                (Some(Sole), true),
+                (Some(Primary), true),
+                (Some(Leaving), false),
+            ],
+            [
+                (Some(Standby), false),
+                (None, false),
+                (Some(Standby), false),
+                (Some(Leaving), false),
+            ],
+            // The tenant may be assigned here again before its removal completes.
+            [
+                (Some(Sole), true),
+                (None, true),
+                (Some(Sole), true),
+                (Some(Standby), false),
+            ],
+        ] {
+            let (sender, desired) = watch::channel(None);
+            let lock = tokio::sync::Mutex::new(());
+            let work = async {
+                let _held = lock.lock().await;
+                std::future::pending::<Result<(), AgentError>>().await
+            };
+            let mut task = Box::pin(with_controllers(&desired, work));
+
+            for (role, expected) in steps {
+                sender.send_replace(role.map(|role| TenantIntent {
+                    role,
+                    ..TenantIntent::default()
+                }));
+                let has_ended = task.as_mut().now_or_never().is_some();
+                assert_eq!(
+                    !has_ended && lock.try_lock().is_err(),
+                    expected,
+                    "{role:?} in {steps:?}"
+                );
+            }
+        }
     }
 }

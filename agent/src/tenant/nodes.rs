@@ -1,4 +1,5 @@
-//! Decides when a tenant's private nodes are managed, and by which replica. [`hanse_tenant_nodes`] does the work.
+//! Decides when a tenant's private nodes are managed, and by which host and replica. [`hanse_tenant_nodes`] does
+//! the work.
 
 use super::Host;
 use super::health::Health;
@@ -11,9 +12,22 @@ use kube::Client;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Returns the host epoch if the tenant has private nodes.
-fn epoch_of(intent: Option<&TenantIntent>) -> Option<u64> {
-    intent.filter(|intent| intent.private_nodes).map(|intent| intent.epoch)
+/// What this host does for the private nodes of a tenant. A change restarts all tasks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Duty {
+    epoch: u64,
+    /// False if the host only follows the nodes, which its egress proxy needs for webhooks, logs and exec.
+    is_managing: bool,
+}
+
+impl Duty {
+    /// Returns `None` unless the tenant has private nodes.
+    fn of(intent: Option<&TenantIntent>) -> Option<Self> {
+        intent.filter(|intent| intent.private_nodes).map(|intent| Self {
+            epoch: intent.epoch,
+            is_managing: intent.role.runs_controllers(),
+        })
+    }
 }
 
 /// Task that manages the private nodes of one tenant. It is idle while the tenant has none.
@@ -43,15 +57,15 @@ impl NodeTask {
     pub(crate) async fn run(mut self, client: Client) -> Result<(), AgentError> {
         let mut desired = self.desired.clone();
         loop {
-            let epoch = epoch_of(desired.borrow_and_update().as_ref());
+            let duty = Duty::of(desired.borrow_and_update().as_ref());
             let changed = async {
-                let changed = desired.wait_for(|intent| epoch_of(intent.as_ref()) != epoch);
+                let changed = desired.wait_for(|intent| Duty::of(intent.as_ref()) != duty);
                 changed.await.is_ok()
             };
 
-            let is_managed = match epoch {
-                Some(epoch) => tokio::select! {
-                    () = Box::pin(self.run_session(&client, epoch)) => false,
+            let is_managed = match duty {
+                Some(duty) => tokio::select! {
+                    () = Box::pin(self.run_session(&client, duty)) => false,
                     is_managed = changed => is_managed,
                 },
                 None => changed.await,
@@ -62,10 +76,13 @@ impl NodeTask {
         }
     }
 
-    /// Runs all tasks for one host epoch. Returns only if the API server's health is no longer published.
-    async fn run_session(&mut self, client: &Client, epoch: u64) {
+    /// Runs all tasks of one duty. Returns only if the API server's health is no longer published.
+    async fn run_session(&mut self, client: &Client, Duty { epoch, is_managing }: Duty) {
         if self.health.wait_for(|health| health.ready).await.is_err() {
             return;
+        }
+        if !is_managing {
+            return Box::pin(self.syncer.follow(client, epoch)).await;
         }
 
         let leadership = &self.leadership;
