@@ -129,6 +129,12 @@ pub(super) fn confirm_keys(rollout: &Rollout<Config>, intent: &TenantIntent, is_
     rollout.failed_keys().or(confirmed)
 }
 
+/// Returns true if the API server has switched to the configuration of `intent`, and its controllers must wait for the
+/// standby. A hold never affects an earlier configuration, because the upgrade may be rolled back.
+pub(super) fn is_held(rollout: &Rollout<Config>, intent: &TenantIntent) -> bool {
+    intent.holds_controllers && rollout.is_verifying() && rollout.active().digest == intent.config_digest()
+}
+
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
@@ -198,6 +204,27 @@ pub(super) mod tests {
         }
         let error = start(&intent("1.30"), &versions()).unwrap_err().to_string();
         assert!(error.contains("1.35.0, 1.34.3, 1.33.4"), "{error}");
+    }
+
+    #[test]
+    fn hold_affects_only_new_controllers_that_have_not_worked_yet() {
+        for (active, is_verifying, holds_controllers, expected) in [
+            ("1.34", true, true, true),
+            ("1.34", true, false, false),
+            ("1.34", false, true, false),
+            ("1.33", true, true, false),
+        ] {
+            let mut rollout = start(&intent(active), &versions()).unwrap();
+            if is_verifying {
+                rollout.mark_unverified();
+            }
+            let desired = TenantIntent {
+                holds_controllers,
+                ..intent("1.34")
+            };
+            let case = format!("{active} {is_verifying} {holds_controllers}");
+            assert_eq!(is_held(&rollout, &desired), expected, "{case}");
+        }
     }
 
     #[test]

@@ -54,6 +54,7 @@ pub struct KubernetesVersions {
 /// - Removal leaves nothing on the host. The tenant's data is in the store, so the tenant can return with it.
 /// - New requests do not fail while the version or the configuration changes.
 /// - A configuration that does not become ready never receives requests. The previous one keeps running.
+/// - A change of the host's role restarts no API server (docs/design/control-planes.md#roles-of-a-host).
 #[async_trait]
 pub trait TenantRuntime: std::fmt::Debug + Send + Sync + 'static {
     /// Returns the Kubernetes versions that tenants can run, or `None` if the runtime takes no tenants.

@@ -141,6 +141,11 @@ impl StoreSocket {
         self.forwarder.begin_startup(targets, clock, false);
     }
 
+    /// Makes all further reads linearizable, because another host may write.
+    pub(crate) fn end_startup(&self) {
+        self.forwarder.end_startup();
+    }
+
     /// Sets the host epoch for subsequent calls.
     pub fn set_epoch(&self, epoch: u64) {
         // Another host may have written meanwhile.

@@ -92,6 +92,17 @@ pub struct TenantPorts {
     pub scheduler: u16,
 }
 
+/// What a host does with the clients of the API server: the controller manager, the scheduler and kwok.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Controllers {
+    /// They run with the active configuration.
+    Run,
+    /// Those of the previous configuration keep running, and no new one starts.
+    Hold,
+    /// None runs, because the host is a standby.
+    Stop,
+}
+
 /// Desired state of a tenant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DesiredState {
@@ -101,6 +112,8 @@ pub struct DesiredState {
     pub files: String,
     /// Digest of each component's process spec.
     pub components: BTreeMap<Component, String>,
+    /// Which of those components run besides the API server.
+    pub controllers: Controllers,
 }
 
 /// The files and processes that a tenant needs on this host.
@@ -200,6 +213,11 @@ pub(crate) fn render_with(
         .iter()
         .map(|(component, spec)| (*component, spec.digest()))
         .collect();
+    let controllers = if intent.role.runs_controllers() {
+        Controllers::Run
+    } else {
+        Controllers::Stop
+    };
     Ok(RenderedTenant {
         files,
         specs,
@@ -207,6 +225,7 @@ pub(crate) fn render_with(
             epoch: intent.epoch,
             files: digest,
             components,
+            controllers,
         },
     })
 }
@@ -425,10 +444,11 @@ impl RenderContext<'_> {
             // Otherwise `/api` shows the address on the host.
             "--external-hostname=kubernetes.default.svc:443".to_owned(),
             format!("--secure-port={}", self.ports.api),
-            // Nodes cannot reach a loopback address, and the default reconciler's lease costs a write every 10 s.
+            // Nodes cannot reach a loopback address, and the default reconciler's lease costs a write every 10 s. The
+            // agent points the `kubernetes` Service at each node's own relay, which follows the tenant to any host.
             "--endpoint-reconciler-type=none".to_owned(),
-            // Only one version serves at a time, and an identity lease would also cost a write every 10 s. The second
-            // feature gate depends on the first.
+            // The API servers of two hosts cannot reach each other, and an identity lease would also cost a write every
+            // 10 s. The second feature gate depends on the first.
             "--feature-gates=APIServerIdentity=false,UnknownVersionInteroperabilityProxy=false".to_owned(),
             format!("--tls-cert-file={}", self.pki_path("apiserver.crt")),
             format!("--tls-private-key-file={}", self.pki_path("apiserver.key")),

@@ -8,7 +8,7 @@
 //! API server of a candidate starts beside it. A plan only stops a second API server that is no longer needed.
 
 use crate::tenant::component::Component;
-use crate::tenant::render::DesiredState;
+use crate::tenant::render::{Controllers, DesiredState};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -135,6 +135,10 @@ fn running(observed: &ObservedState) -> impl Iterator<Item = (Component, &str)> 
     })
 }
 
+fn is_outdated(desired: &DesiredState, component: Component, spec: &str) -> bool {
+    desired.components.get(&component).is_none_or(|desired| desired != spec)
+}
+
 fn plan_removal(observed: &ObservedState) -> Plan {
     let stop: Vec<Component> = running(observed).map(|(component, _)| component).collect();
     let steps = if !stop.is_empty() {
@@ -157,16 +161,24 @@ fn plan_convergence(desired: &DesiredState, candidate: Option<&str>, observed: &
         Some(Spare::Draining { idle: false, deadline }) if now < deadline => Some(deadline),
         _ => None,
     };
-    // The old clients keep working while the old API server drains. They stop before it, like any clients.
-    let is_draining = drain_deadline.is_some();
+
+    // The old clients keep working while the old API server drains. They stop before it, like any clients. They can
+    // reach no other API server, so a hold keeps that one too.
+    let has_old_clients = running(observed)
+        .any(|(component, spec)| component != Component::ApiServer && is_outdated(desired, component, spec));
+    let has_previous = matches!(observed.spare, Some(Spare::Draining { .. }));
+    let is_held = desired.controllers == Controllers::Hold && has_old_clients && has_previous;
+    let is_draining = drain_deadline.is_some() || is_held;
 
     // Stop outdated processes before their files change.
-    let outdated = running(observed)
-        .filter(|(component, spec)| desired.components.get(component).is_none_or(|desired| desired != spec))
-        .filter(|(component, _)| !is_draining || *component == Component::ApiServer);
-    let outdated: Vec<Component> = outdated.map(|(component, _)| component).collect();
-    if !outdated.is_empty() {
-        return Plan::only(Step::Stop(outdated));
+    let unwanted = running(observed).filter(|(component, spec)| match component {
+        Component::ApiServer => is_outdated(desired, *component, spec),
+        _ if desired.controllers == Controllers::Stop => true,
+        _ => !is_draining && is_outdated(desired, *component, spec),
+    });
+    let unwanted: Vec<Component> = unwanted.map(|(component, _)| component).collect();
+    if !unwanted.is_empty() {
+        return Plan::only(Step::Stop(unwanted));
     }
 
     let is_spare_obsolete = match &observed.spare {
@@ -194,6 +206,9 @@ fn plan_convergence(desired: &DesiredState, candidate: Option<&str>, observed: &
         Some(ComponentState::Running(_))
     );
     for component in desired.components.keys().copied() {
+        if component != Component::ApiServer && desired.controllers != Controllers::Run {
+            continue;
+        }
         let due = match observed.components.get(&component) {
             Some(ComponentState::Running(_)) => continue,
             Some(ComponentState::Backoff(until)) => *until,
@@ -225,6 +240,7 @@ mod tests {
             epoch: 7,
             files: "f1".into(),
             components,
+            controllers: Controllers::Run,
         }
     }
 
@@ -379,6 +395,29 @@ mod tests {
                 None,
             ),
         ]);
+    }
+
+    #[test]
+    fn role_starts_and_stops_only_the_controllers() {
+        for (controllers, present, steps) in [
+            (Controllers::Stop, vec![], vec![Step::Start(ApiServer)]),
+            (Controllers::Stop, vec![ApiServer], vec![]),
+            (Controllers::Stop, vec![ApiServer, Kwok], vec![Step::Stop(vec![Kwok])]),
+            (
+                Controllers::Run,
+                vec![ApiServer],
+                vec![Step::Start(Scheduler), Step::Start(Kwok)],
+            ),
+            (Controllers::Hold, vec![ApiServer, Kwok], vec![]),
+        ] {
+            let wanted = DesiredState {
+                controllers,
+                ..desired(&[ApiServer, Scheduler, Kwok])
+            };
+            let states = Vec::from_iter(present.iter().map(|component| (*component, running_state("v1"))));
+            let actual = plan(Some(&wanted), None, &observed(&states), NOW);
+            assert_eq!(actual, Plan { steps, wake_at: None }, "{controllers:?} {present:?}");
+        }
     }
 
     #[test]

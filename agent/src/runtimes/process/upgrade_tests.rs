@@ -5,7 +5,7 @@ use crate::runtimes::process::plan::{ComponentState, ObservedState, Plan, Spare,
 use crate::runtimes::rollout::tests::{self as fixtures, Named, failed_config, proven, request, trying, waiting};
 use crate::runtimes::rollout::{Action, Permit, Rollout};
 use crate::tenant::component::Component::{ApiServer, Scheduler};
-use crate::tenant::render::DesiredState;
+use crate::tenant::render::{Controllers, DesiredState};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,6 +18,7 @@ fn desired(config: &str) -> DesiredState {
         epoch: 7,
         files: "f".into(),
         components: BTreeMap::from([(ApiServer, config.to_owned()), (Scheduler, config.to_owned())]),
+        controllers: Controllers::Run,
     }
 }
 
@@ -107,6 +108,30 @@ fn old_processes_stop_once_the_old_api_server_has_drained() {
             Plan { steps, wake_at }
         );
     }
+}
+
+#[test]
+fn hold_keeps_the_old_controllers_with_their_api_server_and_starts_no_new_ones() {
+    let held = DesiredState {
+        controllers: Controllers::Hold,
+        ..desired("new")
+    };
+    let steps = |observed: &ObservedState| plan(Some(&held), None, observed, LATER).steps;
+
+    let drained = Spare::Draining {
+        idle: true,
+        deadline: NOW,
+    };
+    let mut now = observed("new", "old", Some(drained));
+    assert_eq!(steps(&now), []);
+
+    let without_api_server = observed("new", "old", None);
+    assert_eq!(steps(&without_api_server), [Step::Stop(vec![Scheduler])]);
+
+    now.components.remove(&Scheduler);
+    assert_eq!(steps(&now), [Step::StopSpare]);
+    now.spare = None;
+    assert_eq!(steps(&now), []);
 }
 
 /// A host on which every configuration except `bad` becomes ready.

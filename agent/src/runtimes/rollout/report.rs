@@ -8,7 +8,8 @@ use hanse_api::fleet::intent::{ApplyResult, TenantIntent, TenantReport, TenantSt
 pub(crate) enum Previous {
     #[default]
     Gone,
-    /// It still receives requests, because the agent has yet to reach its successor.
+    /// It still receives requests, because the agent has yet to reach its successor, or because its controllers are
+    /// kept until the standby has been upgraded.
     Serving,
     /// It finishes its requests.
     Draining,

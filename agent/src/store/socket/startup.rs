@@ -2,7 +2,7 @@
 //! (docs/design/control-planes.md#starting-far-from-the-quorum).
 //!
 //! Its reads go to the nearby replica after one barrier. In a new tenant, the default roles that it creates one after
-//! another are committed concurrently.
+//! another are committed concurrently. Both assume that no other host can write, so they need the role `Sole`.
 
 use super::{UNAVAILABLE, status_only};
 use crate::proxy::api_proxy::Targets;

@@ -122,9 +122,11 @@ impl Worker {
             return Ok(());
         }
 
-        // kwok does not depend on the configuration, and the API server has already proved itself.
+        // kwok does not depend on the configuration, and the API server has already proved itself. A standby runs
+        // nothing else.
+        let is_checked = |component: &Component| component.is_configurable_client() && intent.role.runs_controllers();
         let components = active.desired.components.iter();
-        for (component, spec) in components.filter(|(component, _)| component.is_configurable_client()) {
+        for (component, spec) in components.filter(|(component, _)| is_checked(component)) {
             let running = self.running.get(component);
             let Some(running) = running.filter(|running| running.record.spec == *spec) else {
                 return Ok(());

@@ -2,6 +2,7 @@
 
 mod checks;
 mod report;
+mod role;
 mod upgrade;
 
 use super::record::Record;
@@ -23,6 +24,7 @@ use crate::tenant::{Host, audit, certificates, renewal};
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use hanse_api::Timestamp;
+use hanse_api::fleet::HostRole;
 use hanse_api::fleet::intent::{KeyPair, TenantIntent};
 use hanse_base::backoff::Backoff;
 use hanse_base::supervisor::{TaskKind, error_chain};
@@ -37,7 +39,7 @@ use upgrade::{Rendered, SpareProcess, SpareRole};
 
 /// Time that a process has to exit after SIGTERM before it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(15);
-/// That time if the host epoch has ended. No write can finish any more, and a move back waits for the stop.
+/// That time if the host epoch has ended, or is about to. The next host, or a move back, waits for the stop.
 const FENCED_STOP_GRACE: Duration = Duration::from_secs(1);
 /// Bounds of the backoff before an exited process is restarted.
 const RESTART_MIN: Duration = Duration::from_millis(250);
@@ -92,6 +94,8 @@ pub(super) struct Worker {
     tenant: String,
     dir: TenantDir,
     desired: watch::Receiver<Option<TenantIntent>>,
+    /// The role of the last intent. It stays while the tenant is removed.
+    role: HostRole,
     exit_rx: mpsc::Receiver<ExitEvent>,
     exit_tx: mpsc::Sender<ExitEvent>,
     observed: ObservedState,
@@ -140,6 +144,7 @@ impl Worker {
             tenant: tenant.to_owned(),
             host,
             desired,
+            role: HostRole::default(),
             exit_rx,
             exit_tx,
             observed: ObservedState::default(),
@@ -174,6 +179,9 @@ impl Worker {
         let mut adopted = false;
         loop {
             let desired = self.desired.borrow_and_update().clone();
+            if let Some(intent) = &desired {
+                self.assume_role(intent.role);
+            }
 
             // Start nothing until the processes that are already running have been adopted.
             if !adopted {
@@ -183,10 +191,12 @@ impl Worker {
                 }
             }
 
-            let outcome = if adopted {
-                self.reconcile(desired.as_ref()).await
-            } else {
+            let outcome = if !adopted {
                 Ok(self.next_retry())
+            } else if desired.is_some() && self.role == HostRole::Leaving {
+                Box::pin(self.leave()).await
+            } else {
+                self.reconcile(desired.as_ref()).await
             };
             let wake = outcome.unwrap_or_else(|error| {
                 self.record_error(&error);
@@ -523,7 +533,9 @@ impl Worker {
             return Ok(());
         }
 
-        if let (Component::ApiServer, None, Some(socket)) = (component, &self.spare, &self.socket) {
+        if let (Component::ApiServer, None, Some(socket)) = (component, &self.spare, &self.socket)
+            && self.role == HostRole::Sole
+        {
             socket.begin_startup(&self.host.targets, &self.host.clock);
         }
         match self.spawn(spec) {
@@ -632,12 +644,14 @@ impl Worker {
     async fn stop(&mut self, components: &[Component]) -> Result<(), AgentError> {
         let epoch = self.desired.borrow().as_ref().map(|intent| intent.epoch);
         let is_fenced = epoch.is_some_and(|epoch| self.observed.is_from_other_epoch(epoch))
-            || self.socket.as_ref().is_some_and(StoreSocket::fenced);
+            || self.socket.as_ref().is_some_and(StoreSocket::fenced)
+            || self.role == HostRole::Leaving;
 
         if components.contains(&Component::ApiServer) {
             self.host.targets.remove(&self.tenant);
             if let Some(tasks) = self.api_tasks.take()
                 && !is_fenced
+                && self.role.runs_controllers()
             {
                 tasks.prepare_stop(&self.host).await;
             }

@@ -8,6 +8,7 @@ use crate::runtimes::rollout::Status;
 use crate::store::socket::StoreSocket;
 use crate::tenant::component::Component;
 use crate::tenant::health::Health;
+use hanse_api::fleet::HostRole;
 use hanse_api::fleet::intent::{ApplyResult, TenantIntent, TenantReport, TenantState};
 use hanse_api::fleet::placement_status::STARTUP_QUEUE_MESSAGE;
 use hanse_api::tenants::kubernetes_version::Version;
@@ -44,9 +45,15 @@ impl Worker {
             is_first_start: !self.was_ready,
             component_failure: self.failing_component().map(str::to_owned),
         };
+
+        // A host that first sees a tenant as leaving opens no socket.
+        let leaving = desired.filter(|intent| intent.role == HostRole::Leaving);
+        let epoch = leaving.map(|intent| intent.epoch).or(self.observed.socket);
         self.host.status_cache.set(TenantReport {
             tenant: self.tenant.clone(),
-            epoch: self.observed.socket.unwrap_or_default(),
+            epoch: epoch.unwrap_or_default(),
+            role: self.role,
+            drained: self.is_drained(),
             kubernetes_version: health.version,
             restarts: self.restarts,
             isolation: self.sandbox.as_ref().map(|_| self.host.isolation.status()),
@@ -96,6 +103,9 @@ impl Worker {
     fn state(&self, desired: Option<&TenantIntent>, health: &Health) -> (TenantState, String) {
         if desired.is_none() {
             return (TenantState::Stopping, "its processes are being stopped".into());
+        }
+        if self.role == HostRole::Leaving && !health.ready {
+            return (TenantState::Stopping, "it is leaving this host".into());
         }
 
         if let Some(version) = self.missing_version()

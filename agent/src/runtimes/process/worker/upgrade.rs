@@ -18,7 +18,7 @@ use crate::tenant::certificates;
 use crate::tenant::component::Component;
 use crate::tenant::health::Origin;
 use crate::tenant::network::POD_PORT;
-use crate::tenant::render::{HostInfo, RenderedTenant, TenantPorts, render};
+use crate::tenant::render::{Controllers, HostInfo, RenderedTenant, TenantPorts, render};
 use hanse_api::fleet::intent::{TenantIntent, UpgradeStage};
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_base::supervisor::error_chain;
@@ -115,6 +115,7 @@ impl Worker {
             }
         }
 
+        let is_held = config::is_held(&rollout, intent);
         let intent = rollout.active().apply_to(intent);
         let active = self.render_in(&intent, rollout.active().version, slot);
         let is_installed = !is_absent(rollout.active());
@@ -124,6 +125,9 @@ impl Worker {
         self.api_spec = specs.and_then(|specs| specs.get(&Component::ApiServer)).cloned();
 
         let mut active = active?;
+        if is_held && active.desired.controllers == Controllers::Run {
+            active.desired.controllers = Controllers::Hold;
+        }
         if !is_installed {
             // The programs are absent, so nothing can be started. What is still running must keep serving.
             let running = self.running.iter();
@@ -230,11 +234,18 @@ impl Worker {
 
     /// Returns the stage of the upgrade, if there is one.
     pub(super) fn upgrade_stage(&self) -> Option<UpgradeStage> {
+        let rollout = self.rollout()?;
+        let is_held = self
+            .desired
+            .borrow()
+            .iter()
+            .any(|intent| config::is_held(rollout, intent));
         let previous = match self.spare.as_ref().map(|spare| &spare.role) {
+            _ if is_held => Previous::Serving,
             Some(SpareRole::Retired { target: Some(_), .. }) => Previous::Draining,
             _ => Previous::Gone,
         };
-        self.rollout()?.stage(Activity {
+        rollout.stage(Activity {
             is_settling: false,
             previous,
             can_verify: self.failing_component().is_none(),
@@ -306,9 +317,10 @@ impl Worker {
     /// Tries the other programs of the candidate configuration, and then starts its API server. A failure counts
     /// against that configuration.
     async fn start_candidate(&mut self, intent: &TenantIntent, config: &Config, rendered: &RenderedTenant) {
-        // New keys change no program, and one that is already broken must not hold up their rotation.
+        // New keys change no program, and one that is already broken must not hold up their rotation. A standby
+        // runs no other program.
         let active = self.rollout().map(|rollout| &rollout.active().digest);
-        if active != Some(&config.digest) {
+        if active != Some(&config.digest) && intent.role.runs_controllers() {
             match self.try_clients(intent, config).await {
                 Ok(Trial::Passed) => {}
                 Ok(Trial::Postponed) => return self.requeue_candidate(),
