@@ -298,6 +298,11 @@ pub(super) fn replacement(key: Vec<u8>, mod_revision: i64, value: Vec<u8>) -> Tx
     }
 }
 
+/// Returns what the transaction in `frame` writes. The key is empty if it writes nothing.
+pub(super) fn written(frame: &[u8]) -> Option<PutRequest> {
+    Some(TxnRequest::decode(message(frame)?).ok()?.success.put)
+}
+
 /// Returns what the transaction in `frame` writes, if it requires that the key does not exist.
 pub(super) fn creation(frame: &[u8]) -> Option<PutRequest> {
     let TxnRequest { compare, success } = TxnRequest::decode(message(frame)?).ok()?;

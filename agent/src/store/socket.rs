@@ -4,7 +4,10 @@
 //! HTTP/2 and forwards each gRPC call separately through the uplink, so calls fail over to another server when one
 //! dies. Transport errors are mapped to the gRPC statuses that etcd clients use to decide whether a retry is safe.
 
+mod leases;
 mod startup;
+
+pub(crate) use leases::Leaders;
 
 use super::key_space::KeySpace;
 use crate::error::AgentError;
@@ -14,11 +17,11 @@ use crate::proxy::api_proxy::Targets;
 use bytes::Bytes;
 use hanse_base::clock::SharedClock;
 use hanse_base::supervisor::{Supervisor, TaskKind};
-use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink, take_refusal};
+use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink, full_body, take_refusal};
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::{Frame, SizeHint};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::service::service_fn;
@@ -50,6 +53,13 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 const MAX_HEADER_BYTES: u32 = 64 << 10;
 /// Bytes buffered per call before backpressure is applied to the store.
 const SEND_BUFFER: usize = 256 << 10;
+/// Maximum size of a request that the agent reads before it forwards it. It is above the store's limit.
+const MAX_REQUEST_BYTES: usize = 8 << 20;
+/// The method of all writes of kube-apiserver.
+const TXN: &str = "/etcdserverpb.KV/Txn";
+/// Appears in the logs of a controller manager and a scheduler that must not lead.
+const LEASE_WITHHELD: &str =
+    "hanse: the controllers of this tenant cluster run elsewhere, which is normal in a standby";
 
 /// Metadata keys that are forwarded. The store has no use for any others.
 const FORWARDED_METADATA: [&str; 8] = [
@@ -68,6 +78,7 @@ const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 /// gRPC codes (grpc/statuscodes.md).
 const OK: &[u8] = b"0";
 const PERMISSION_DENIED: &[u8] = b"7";
+const FAILED_PRECONDITION: u32 = 9;
 const UNIMPLEMENTED: u32 = 12;
 const UNAVAILABLE: u32 = 14;
 /// Substring of the store's error message when it rejects a stale host epoch.
@@ -88,6 +99,7 @@ pub(crate) struct Forwarder {
     fenced: AtomicBool,
     connections: AtomicUsize,
     startup: Mutex<Option<Arc<Startup>>>,
+    leaders: Mutex<Leaders>,
     uplink: Arc<dyn Uplink>,
     supervisor: Supervisor,
 }
@@ -308,7 +320,16 @@ async fn forward_call(forwarder: &Arc<Forwarder>, request: Request<Incoming>) ->
         headers: forwarded_metadata(&parts.headers),
         needs_leader: false,
     };
-    let body: Body = body.map_err(|error| TunnelError::Body(error.into())).boxed_unsync();
+    let mut body: Body = body.map_err(|error| TunnelError::Body(error.into())).boxed_unsync();
+
+    let leaders = forwarder.leaders.lock().clone();
+    if leaders != Leaders::Any && head.path == TXN {
+        match read_request(body).await {
+            Ok(frame) if leaders.admit(&frame) => body = full_body(frame),
+            Ok(_) => return status_only(FAILED_PRECONDITION, LEASE_WITHHELD),
+            Err(error) => return error_response(&error),
+        }
+    }
 
     let call = match forwarder.current_startup() {
         Some(startup) => futures::FutureExt::boxed(startup.call(head, body)),
@@ -321,6 +342,12 @@ async fn forward_call(forwarder: &Arc<Forwarder>, request: Request<Incoming>) ->
         },
         Err(error) => error_response(&error),
     }
+}
+
+/// Returns the gRPC frame of a call that has one request.
+async fn read_request(body: Body) -> Result<Bytes, TunnelError> {
+    let frame = Limited::new(body, MAX_REQUEST_BYTES).collect().await;
+    Ok(frame.map_err(TunnelError::Body)?.to_bytes())
 }
 
 fn error_response(error: &TunnelError) -> Response<GrpcBody> {
@@ -357,6 +384,7 @@ impl Forwarder {
             fenced: AtomicBool::new(false),
             connections: AtomicUsize::new(0),
             startup: Mutex::default(),
+            leaders: Mutex::default(),
             uplink,
             supervisor: supervisor.clone(),
         })
@@ -383,6 +411,10 @@ impl Forwarder {
 
     pub(super) fn end_startup(&self) {
         *self.startup.lock() = None;
+    }
+
+    pub(super) fn set_leaders(&self, leaders: Leaders) {
+        *self.leaders.lock() = leaders;
     }
 
     fn current_startup(&self) -> Option<Arc<Startup>> {

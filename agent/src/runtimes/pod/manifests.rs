@@ -1,6 +1,6 @@
 //! The objects of one control plane, as pure functions of its configuration.
 
-use super::state::revision;
+use super::state::{Election, revision};
 use crate::config::PodConfig;
 use crate::connected_cluster::host_secrets::Files;
 use crate::error::AgentError;
@@ -53,7 +53,7 @@ const LEADER_ELECTION: [&str; 3] = [
     "--leader-elect-renew-deadline=30s",
     "--leader-elect-retry-period=3s",
 ];
-/// The same for one replica, which has no other to take over. Its last attempt at a renewal is 30 s after the first.
+/// The same for a pod that has no other to take over from. Its last attempt at a renewal is 30 s after the first.
 const SINGLE_LEADER_ELECTION: [&str; 3] = [
     "--leader-elect-lease-duration=50s",
     "--leader-elect-renew-deadline=38s",
@@ -89,6 +89,7 @@ impl Manifests {
         settings: &PodConfig,
         store: SocketAddr,
         strategy: Strategy,
+        election: Election,
     ) -> Result<Self, AgentError> {
         let mut intent = config.apply_to(intent);
         intent.kubernetes_version = config.version.to_string();
@@ -101,7 +102,7 @@ impl Manifests {
             }))
         };
 
-        let mut pod = pod_spec(&intent, &rendered, settings);
+        let mut pod = pod_spec(&intent, &rendered, settings, election);
         if settings.image_pull_secret.is_some() {
             pod["imagePullSecrets"] = json!([{"name": PULL_SECRET}]);
         }
@@ -177,7 +178,7 @@ fn render(intent: &TenantIntent, version: Version, store: SocketAddr) -> Result<
     render_with(intent, &container, ports, wiring)
 }
 
-fn pod_spec(intent: &TenantIntent, rendered: &RenderedTenant, settings: &PodConfig) -> Value {
+fn pod_spec(intent: &TenantIntent, rendered: &RenderedTenant, settings: &PodConfig, election: Election) -> Value {
     let spread = |key: &str, otherwise: &str| {
         json!({
             "topologyKey": key, "maxSkew": 1, "whenUnsatisfiable": otherwise, "nodeTaintsPolicy": "Honor",
@@ -189,8 +190,9 @@ fn pod_spec(intent: &TenantIntent, rendered: &RenderedTenant, settings: &PodConf
     );
 
     let specs = rendered.specs.iter();
+    let containers = specs.map(|(component, spec)| container(intent, *component, spec, settings, election));
     json!({
-        "containers": Vec::from_iter(specs.map(|(component, spec)| container(intent, *component, spec, settings))),
+        "containers": Vec::from_iter(containers),
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,
         // The egress proxy resolves names.
@@ -212,7 +214,7 @@ fn pod_spec(intent: &TenantIntent, rendered: &RenderedTenant, settings: &PodConf
 }
 
 /// Returns the arguments that `component` needs only in a pod.
-fn pod_args(intent: &TenantIntent, component: Component) -> Vec<String> {
+fn pod_args(intent: &TenantIntent, component: Component, election: Election) -> Vec<String> {
     let mut args = match component {
         Component::ApiServer => vec![
             format!("--etcd-cafile={ROOT}/store/ca.crt"),
@@ -222,7 +224,7 @@ fn pod_args(intent: &TenantIntent, component: Component) -> Vec<String> {
             "--shutdown-delay-duration=5s".to_owned(),
             "--shutdown-watch-termination-grace-period=5s".to_owned(),
         ],
-        _ if intent.size.replicas == 1 => SINGLE_LEADER_ELECTION.map(str::to_owned).to_vec(),
+        _ if election == Election::Slow => SINGLE_LEADER_ELECTION.map(str::to_owned).to_vec(),
         _ => LEADER_ELECTION.map(str::to_owned).to_vec(),
     };
     if component == Component::ApiServer && !intent.control_plane.audit_level.is_empty() {
@@ -232,7 +234,13 @@ fn pod_args(intent: &TenantIntent, component: Component) -> Vec<String> {
     args
 }
 
-fn container(intent: &TenantIntent, component: Component, spec: &ProcessSpec, settings: &PodConfig) -> Value {
+fn container(
+    intent: &TenantIntent,
+    component: Component,
+    spec: &ProcessSpec,
+    settings: &PodConfig,
+    election: Election,
+) -> Value {
     // Each component's share of the size is in eighths.
     let (share, volumes): (u64, &[&str]) = match component {
         Component::ApiServer => (5, &["pki", "conf", "store"]),
@@ -249,7 +257,7 @@ fn container(intent: &TenantIntent, component: Component, spec: &ProcessSpec, se
         "name": name,
         "image": format!("{}/{name}:v{}", settings.image_repository, intent.kubernetes_version),
         "command": [format!("/usr/local/bin/{name}")],
-        "args": Vec::from_iter(pod_args(intent, component).iter().chain(&spec.args)),
+        "args": Vec::from_iter(pod_args(intent, component, election).iter().chain(&spec.args)),
         "env": Vec::from_iter(spec.env.iter().map(|(name, value)| json!({"name": name, "value": value}))),
         "resources": {
             "requests": amounts(size.cpu_request, size.memory_request),
@@ -310,14 +318,15 @@ mod tests {
     use hanse_api::fleet::intent::TenantPki;
 
     #[test]
-    fn single_replica_renews_its_leases_less_often() {
-        for (replicas, period) in [(1, "10s"), (2, "3s")] {
-            let mut intent = TenantIntent::default();
-            intent.size.replicas = replicas;
-
+    fn slow_election_renews_the_leases_less_often() {
+        let intent = TenantIntent::default();
+        for (election, period) in [(Election::Slow, "10s"), (Election::Fast, "3s")] {
             let expected = format!("--leader-elect-retry-period={period}");
             for component in [Component::ControllerManager, Component::Scheduler] {
-                assert!(pod_args(&intent, component).contains(&expected), "{replicas}");
+                assert!(
+                    pod_args(&intent, component, election).contains(&expected),
+                    "{election:?}"
+                );
             }
         }
     }
@@ -331,7 +340,7 @@ mod tests {
         };
         let store = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT));
         let rendered = render(&intent, Version::parse("1.34.3").unwrap(), store).unwrap();
-        let pod = pod_spec(&intent, &rendered, &PodConfig::default());
+        let pod = pod_spec(&intent, &rendered, &PodConfig::default(), Election::Slow);
 
         let containers = pod["containers"].as_array().unwrap();
         assert_eq!(containers.len(), 3);

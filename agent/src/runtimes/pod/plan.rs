@@ -11,6 +11,7 @@ use crate::runtimes::rollout::{Action, ActiveState, Observation, Permit, Success
 use crate::runtimes::{KubernetesVersions, config};
 use hanse_api::Timestamp;
 use hanse_api::fleet::intent::TenantIntent;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Time for which all containers of a new configuration must stay ready before it receives requests.
@@ -64,6 +65,7 @@ pub(super) fn plan<T>(
             resize: None,
             retired: None,
             is_isolated: false,
+            standby_revisions: BTreeSet::new(),
         },
     };
 
@@ -97,6 +99,7 @@ pub(super) fn plan<T>(
     if action == Action::Switch {
         state.retired = Some(before);
     }
+    state.track_standby_revisions(intent);
     Ok(Plan { state, action })
 }
 

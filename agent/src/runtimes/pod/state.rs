@@ -2,13 +2,15 @@
 
 use super::resize::Resize;
 use crate::paths::short_hash;
-use crate::runtimes::config::Config;
+use crate::runtimes::config::{self, Config};
 use crate::runtimes::hosted::observed::Pod;
 use crate::runtimes::rollout::Rollout;
 use crate::runtimes::traffic::Replica;
+use crate::store::socket::Leaders;
 use hanse_api::fleet::intent::{ControlPlaneSize, TenantIntent};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// What the other agents need to know about a tenant.
@@ -25,6 +27,17 @@ pub(super) struct State {
     /// True if the NetworkPolicy is known to be enforced. A new agent would otherwise refuse real nodes at first.
     #[serde(default)]
     pub(super) is_isolated: bool,
+    /// The revisions whose pods were started for a standby. They keep their arguments after a promotion, because a
+    /// change would replace the API server.
+    pub(super) standby_revisions: BTreeSet<String>,
+}
+
+/// How often the controller manager and the scheduler renew their Leases, or try to acquire them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Election {
+    /// The pod may have to take over from another one.
+    Fast,
+    Slow,
 }
 
 /// Returns the digest of the version, the settings and the keys. Pods that share it are interchangeable.
@@ -46,6 +59,34 @@ impl State {
     pub(super) fn sized(&self, intent: &TenantIntent) -> TenantIntent {
         let size = self.resize.as_ref().map_or(self.size, |resize| resize.size(self.size));
         TenantIntent { size, ..intent.clone() }
+    }
+
+    /// Records the configurations that are deployed while the host is a standby, and forgets those that are gone.
+    pub(super) fn track_standby_revisions(&mut self, intent: &TenantIntent) {
+        let configs = [Some(self.rollout.active()), self.rollout.candidate()];
+        let mut revisions = BTreeSet::from_iter(configs.into_iter().flatten().map(revision));
+        if intent.role.runs_controllers() {
+            revisions.retain(|revision| self.standby_revisions.contains(revision));
+        }
+        self.standby_revisions = revisions;
+    }
+
+    /// Returns the pace of the leader election in the pods of `config`, of which there are `replicas`.
+    pub(super) fn election(&self, config: &Config, replicas: u32) -> Election {
+        if replicas == 1 && !self.standby_revisions.contains(&revision(config)) {
+            Election::Slow
+        } else {
+            Election::Fast
+        }
+    }
+
+    /// Returns those of `pods` whose controllers may lead, if the host's role includes the controllers.
+    pub(super) fn leaders(&self, pods: &[Pod], intent: &TenantIntent) -> Leaders {
+        if !config::is_held(&self.rollout, intent) {
+            return Leaders::Any;
+        }
+        let previous = pods.iter().filter(|pod| self.is_retired(pod));
+        Leaders::Only(previous.map(|pod| pod.instance.name.clone()).collect())
     }
 
     pub(super) fn is_active(&self, pod: &Pod) -> bool {
@@ -95,7 +136,6 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtimes::config;
     use crate::runtimes::config::tests::{intent, versions};
     use crate::runtimes::hosted::observed::{Container, Instance};
 
@@ -107,7 +147,34 @@ mod tests {
             resize: None,
             retired: Some("old".into()),
             is_isolated: false,
+            standby_revisions: BTreeSet::new(),
         }
+    }
+
+    #[test]
+    fn single_replica_renews_its_leases_less_often() {
+        let state = state();
+        assert_eq!(state.election(state.rollout.active(), 1), Election::Slow);
+        assert_eq!(state.election(state.rollout.active(), 2), Election::Fast);
+    }
+
+    #[test]
+    fn only_the_previous_pods_may_lead_during_a_hold() {
+        let mut state = state();
+        state.rollout.mark_unverified();
+        let pods = [revision(state.rollout.active()), "old".to_owned()].map(|fingerprint| Pod {
+            instance: Instance {
+                name: format!("pod-{fingerprint}"),
+                fingerprint,
+                ..Instance::default()
+            },
+            ..Pod::default()
+        });
+
+        let mut desired = intent("1.34");
+        assert_eq!(state.leaders(&pods, &desired), Leaders::Any);
+        desired.holds_controllers = true;
+        assert_eq!(state.leaders(&pods, &desired), Leaders::Only(vec!["pod-old".into()]));
     }
 
     #[test]

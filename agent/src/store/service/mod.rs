@@ -10,7 +10,7 @@ mod handshakes;
 mod in_cluster;
 
 use super::key_space::KeySpace;
-use super::socket::Forwarder;
+use super::socket::{Forwarder, Leaders};
 use crate::connected_cluster::host_secrets::{Files, add_pair};
 use crate::error::AgentError;
 use crate::metrics::StoreServiceMetrics;
@@ -272,7 +272,7 @@ impl StoreGrant {
         spec.is_some_and(|spec| spec.uris == [client_uri(self.tenant(), self.epoch())])
     }
 
-    /// Declares whether the only client is an API server that has not served yet. False is final.
+    /// Declares whether the tenant's only writer is an API server that has not served yet. False is final.
     pub(crate) fn set_starting(&self, is_starting: bool, targets: &Arc<Targets>) {
         let forwarder = &self.0.forwarder;
         self.0.started.call_once(|| {
@@ -283,6 +283,11 @@ impl StoreGrant {
         if !is_starting {
             forwarder.end_startup();
         }
+    }
+
+    /// Rejects the writes of the two leader Leases, except those of `leaders`.
+    pub(crate) fn set_leaders(&self, leaders: Leaders) {
+        self.0.forwarder.set_leaders(leaders);
     }
 
     pub(crate) fn key_space(&self) -> KeySpace {

@@ -4,7 +4,7 @@
 //! Its reads go to the nearby replica after one barrier. In a new tenant, the default roles that it creates one after
 //! another are committed concurrently. Both assume that no other host can write, so they need the role `Sole`.
 
-use super::{UNAVAILABLE, status_only};
+use super::{TXN, UNAVAILABLE, read_request, status_only};
 use crate::proxy::api_proxy::Targets;
 use crate::store::key_space::{self, FRAME_HEADER_BYTES, KeySpace, PutRequest, ResponseHeader};
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use hanse_api::access::GROUP_TENANT_ADMINS;
 use hanse_base::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_tunnel::{Body, StoreHead, TunnelError, empty_body, full_body};
 use http::Response;
-use http_body_util::{BodyExt as _, BodyStream, Limited, StreamBody};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeSet;
@@ -22,12 +22,8 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
-/// The method of all writes of kube-apiserver.
-const TXN: &str = "/etcdserverpb.KV/Txn";
 /// Maximum duration of a start, from its first call.
 const MAX_DURATION: Duration = Duration::from_secs(60);
-/// Maximum size of a request. It is above the store's limit.
-const MAX_REQUEST_BYTES: usize = 8 << 20;
 /// Maximum number of deferred writes in one start. Kubernetes 1.34 has about 150 default roles and bindings.
 const MAX_DEFERRED: usize = 512;
 /// Maximum size of a deferred write.
@@ -131,8 +127,7 @@ impl Startup {
             return self.keys.uplink.store_call(head, body).await;
         }
 
-        let frame = Limited::new(body, MAX_REQUEST_BYTES).collect().await;
-        let frame = frame.map_err(TunnelError::Body)?.to_bytes();
+        let frame = read_request(body).await?;
         if head.path == TXN {
             return self.write(head, frame).await;
         }

@@ -4,7 +4,9 @@ use super::*;
 use crate::runtimes::config::tests::{intent, versions};
 use crate::runtimes::hosted::observed::{Instance, Pod};
 use crate::runtimes::pod::manifests::Strategy;
+use crate::runtimes::pod::state::Election;
 use crate::runtimes::rollout::tests::{NOW, failed_config};
+use hanse_api::fleet::HostRole;
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -21,6 +23,7 @@ enum Event {
     OldPodsEnd,
     Seconds(u64),
     NewAgent,
+    Role(HostRole),
 }
 use Event::*;
 
@@ -37,6 +40,7 @@ impl Tenant {
         let pods = &mut self.pods.observed.pods;
         match event {
             Version(version) => self.intent.kubernetes_version = version.into(),
+            Role(role) => self.intent.role = role,
             Shrink => self.intent.size.memory_limit /= 2,
             Grant if self.permit == Permit::Requested => self.permit = Permit::Granted(()),
             Grant | Fail => {}
@@ -89,6 +93,7 @@ impl Tenant {
         let strategy = self.pods.strategy(state, self.pods.observed_at);
         let resize = state.resize.as_ref();
 
+        let election = state.election(state.rollout.active(), 1);
         let mut summary = state.rollout.active().version.to_string();
         for (applies, text) in [
             (strategy == Strategy::Replace, ", unproven"),
@@ -98,6 +103,7 @@ impl Tenant {
             (failed_config(&state.rollout).is_some(), ", rolled back"),
             (resize.is_some_and(|resize| resize.error.is_none()), ", resizing"),
             (resize.is_some_and(|resize| resize.error.is_some()), ", old size"),
+            (election == Election::Fast, ", fast election"),
         ] {
             if applies {
                 summary.push_str(text);
@@ -156,6 +162,29 @@ fn old_pods_are_held_until_the_candidate_settles_or_fails() {
             (&[Ready, Version("1.33"), Seconds(5)], "1.33.4"),
             (&[Shrink], "1.33.4, queued, resizing"),
             (&[Fail, Shrink], "1.33.4, queued, resizing"),
+        ],
+    );
+}
+
+#[test]
+fn pods_of_a_standby_elect_quickly_until_an_upgrade_of_the_primary_replaces_them() {
+    let promote = Role(HostRole::Sole);
+    check(
+        &[Role(HostRole::Standby), Ready],
+        &[
+            (&[promote, NewAgent], "1.33.4, fast election"),
+            (
+                &[Version("1.34"), Grant, promote, Ready, Seconds(5), OldPodsEnd],
+                "1.34.3, fast election",
+            ),
+            (
+                &[promote, Version("1.34"), Grant, Ready, Seconds(5), OldPodsEnd],
+                "1.34.3",
+            ),
+            (
+                &[promote, Version("1.34"), Grant, Fail],
+                "1.33.4, rolled back, fast election",
+            ),
         ],
     );
 }

@@ -2,8 +2,10 @@
 
 mod follow;
 mod report;
+mod role;
 mod verify;
 
+use self::role::{Drain, LeaseRelease};
 use self::verify::Verification;
 use super::PodRuntime;
 use super::cluster::Cluster;
@@ -20,15 +22,11 @@ use crate::runtimes::traffic::{FOLLOWER_DELAY, Traffic};
 use crate::store::service::StoreGrant;
 use crate::tenant::Host;
 use crate::tenant::api_tasks::keys;
-use crate::tenant::component::Component;
 use futures::future::OptionFuture;
 use futures::stream::{BoxStream, StreamExt};
+use hanse_api::fleet::HostRole;
 use hanse_api::fleet::intent::TenantIntent;
 use hanse_base::backoff::Backoff;
-use hanse_base::clock::timeout;
-use k8s_openapi::api::coordination::v1::Lease;
-use kube::Api;
-use kube::api::PostParams;
 use serde_json::json;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -39,7 +37,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from
 const REPAIR_INTERVAL: Duration = Duration::from_secs(300);
 /// Maximum time for which a removal waits for the pods to stop. Those of a lost node never do.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time that the tenant has to respond about its leases. Those that the agent cannot release expire.
+/// Time that the tenant has to respond about its leases.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The tenant's namespace, and the requests for it that need not be repeated.
@@ -50,8 +48,7 @@ struct Namespace<'a> {
     applied: String,
     repair_at: Duration,
     starts: Starts,
-    /// The pods as of the last check of the leases.
-    lease_holders: Vec<String>,
+    leases: LeaseRelease,
 }
 
 impl<'a> Namespace<'a> {
@@ -62,7 +59,7 @@ impl<'a> Namespace<'a> {
             applied: String::new(),
             repair_at: Duration::ZERO,
             starts: Starts::default(),
-            lease_holders: Vec::new(),
+            leases: LeaseRelease::default(),
         }
     }
 }
@@ -73,6 +70,8 @@ pub(super) struct Worker<'a> {
     host: &'a Host,
     tenant: &'a str,
     desired: watch::Receiver<Option<TenantIntent>>,
+    /// The role of the last intent. It stays while the tenant is removed.
+    role: HostRole,
     traffic: Traffic<'a, String>,
     namespace: Option<Namespace<'a>>,
     /// The state as it is stored.
@@ -83,6 +82,8 @@ pub(super) struct Worker<'a> {
     verification: Option<Verification>,
     /// The time at which the removal ends at the latest, once it has begun.
     stop_deadline: Option<Duration>,
+    /// The progress of the tenant's requests, while it is leaving this host.
+    drain: Option<Drain>,
     /// A follower's watch of the tenant's namespaces. While it exists, another agent may have changed the state.
     namespaces: Option<BoxStream<'static, ()>>,
     /// True if the last reconciliation began in the leader.
@@ -106,6 +107,7 @@ impl<'a> Worker<'a> {
             tenant,
             traffic: Traffic::new(host, tenant, desired.clone()),
             desired,
+            role: HostRole::default(),
             namespace: None,
             state: None,
             pods: Pods::default(),
@@ -113,6 +115,7 @@ impl<'a> Worker<'a> {
             upgrade_permit: Permit::None,
             verification: None,
             stop_deadline: None,
+            drain: None,
             namespaces: None,
             is_leading: false,
             now: Duration::ZERO,
@@ -126,9 +129,14 @@ impl<'a> Worker<'a> {
         loop {
             let desired = self.desired.borrow_and_update().clone();
             self.now = self.host.clock.mono();
+            self.assume_role(desired.as_ref());
+
             let leadership = &self.host.leadership;
             self.is_leading = leadership.is_leader();
-            let outcome = if self.is_leading {
+            let outcome = if self.drain.is_some() {
+                // A leaving tenant keeps its pods and its routes as they are.
+                Ok(())
+            } else if self.is_leading {
                 tokio::select! {
                     biased;
                     () = leadership.resigned() => continue,
@@ -202,7 +210,7 @@ impl<'a> Worker<'a> {
 
     /// Deletes the namespace. It is forgotten when its pods have stopped, because the next grant may admit them again.
     async fn remove(&mut self, desired: Option<&TenantIntent>) -> Result<(), Error> {
-        if self.grant.as_ref().is_some_and(|grant| !grant.fenced()) {
+        if self.role.runs_controllers() && self.grant.as_ref().is_some_and(|grant| !grant.fenced()) {
             self.traffic.prepare_stop().await;
         }
         self.traffic.close();
@@ -221,8 +229,10 @@ impl<'a> Worker<'a> {
     /// Sends requests to the right pods, as far as they are known. It needs no request, and changes no object.
     fn route(&mut self, intent: &TenantIntent) -> Result<(), Error> {
         if let (Some(state), Some(grant)) = (&self.state, &self.grant) {
+            grant.set_leaders(self.leaders(intent));
+
             let pods = &self.pods.observed.pods;
-            if self.pods.needs_retired {
+            if self.pods.needs_retired || self.is_held(intent) {
                 self.pods.held_until = self.host.clock.mono() + FOLLOWER_DELAY;
             }
             if state.is_isolated {
@@ -246,7 +256,9 @@ impl<'a> Worker<'a> {
     async fn grant(&mut self, intent: &TenantIntent) -> Result<Option<(StoreGrant, String)>, Error> {
         let pki = keys(intent)?;
         let grant = self.runtime.connected.store().await?.grant(self.tenant, intent.epoch);
-        let is_alone = intent.size.replicas == 1 && self.pods.observed.pods.len() <= 1;
+        grant.set_leaders(self.leaders(intent));
+
+        let is_alone = intent.role == HostRole::Sole && intent.size.replicas == 1 && self.pods.observed.pods.len() <= 1;
         let is_unproven = |state: &State| !state.rollout.is_proven() && state.size.replicas == 1;
         let is_starting = is_alone && self.state.as_ref().is_none_or(is_unproven);
         grant.set_starting(is_starting, &self.host.targets);
@@ -302,7 +314,7 @@ impl<'a> Worker<'a> {
 
         self.apply(&state.sized(intent), &state, &grant).await?;
         self.report(Some(intent));
-        self.release_leases().await;
+        self.release_leases(intent).await;
 
         // The agent probes the pods of the active configuration, and unblocks their starts from there.
         if state.rollout.candidate().is_some()
@@ -346,10 +358,15 @@ impl<'a> Worker<'a> {
         let settings = &self.runtime.settings;
         let config = state.rollout.candidate().unwrap_or(state.rollout.active());
         let strategy = self.pods.strategy(state, self.now);
-        let manifests = Manifests::new(intent, config, settings, grant.address(), strategy)?;
+        let election = state.election(config, intent.size.replicas);
+        let manifests = Manifests::new(intent, config, settings, grant.address(), strategy, election)?;
 
         let deadline = self.now + Duration::from_secs(settings.ready_timeout_seconds);
         self.pods.aim_at(&manifests.fingerprint, deadline);
+        if self.is_held(intent) {
+            // The other replicas cannot start before the hold ends.
+            self.pods.target.deadline = Some(deadline);
+        }
         Ok(manifests)
     }
 
@@ -390,43 +407,11 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Frees the leader election leases of pods that are gone. Otherwise no controller would run until they expire,
-    /// after every wake, move and upgrade.
-    async fn release_leases(&mut self) {
-        let Some(namespace) = &mut self.namespace else { return };
-        let pods = Vec::from_iter(self.pods.observed.pods.iter().map(|pod| pod.instance.name.clone()));
-        if pods == namespace.lease_holders || !self.traffic.health().ready {
-            return;
-        }
-        let Some(client) = self.traffic.client() else {
-            return;
-        };
-
-        let api = Api::<Lease>::namespaced(client, "kube-system");
-        let release = async {
-            for component in [Component::ControllerManager, Component::Scheduler] {
-                let mut lease = api.get_opt(component.name()).await?.unwrap_or_default();
-                let holder = lease.spec.as_mut().and_then(|spec| spec.holder_identity.take());
-                if holder.is_some_and(|holder| !holder.is_empty() && !pods.iter().any(|pod| holder.starts_with(pod))) {
-                    api.replace(component.name(), &PostParams::default(), &lease).await?;
-                }
-            }
-            Ok::<_, kube::Error>(())
-        };
-
-        let outcome = timeout(&*self.host.clock, LEASE_TIMEOUT, Box::pin(release)).await;
-        if !matches!(outcome, Ok(Ok(()))) {
-            tracing::debug!(
-                tenant = self.tenant,
-                ?outcome,
-                "cannot release the leases of deleted pods"
-            );
-        }
-        namespace.lease_holders = pods;
-    }
-
     /// Returns the next time at which something may change without an event.
     fn next_deadline(&self) -> Duration {
+        if let Some(drain) = &self.drain {
+            return drain.next_check(self.now);
+        }
         if self.is_leading && self.namespace.is_none() {
             return self.now;
         }
@@ -435,6 +420,7 @@ impl<'a> Worker<'a> {
             self.pods.ready_candidate.as_ref().map(|pod| pod.since + SETTLE_TIME),
             self.verification.as_ref().map(|check| check.retry_at),
             self.namespace.as_ref().map(|namespace| namespace.repair_at),
+            self.namespace.as_ref().map(|namespace| namespace.leases.retry_at),
             Some(self.pods.held_until),
             self.pods.target.deadline,
             self.traffic.renewal(),

@@ -31,7 +31,8 @@ impl Worker<'_> {
 
     fn upgrade_stage(&self) -> Option<UpgradeStage> {
         let state = self.state.as_ref()?;
-        let previous = if self.pods.needs_retired {
+        let is_held = self.desired.borrow().iter().any(|intent| self.is_held(intent));
+        let previous = if self.pods.needs_retired || is_held {
             Previous::Serving
         } else if self.pods.has_retired(state, self.now) {
             Previous::Draining
@@ -86,7 +87,12 @@ impl Worker<'_> {
             is_first_start: !is_proven,
         };
 
-        let epoch = self.grant.as_ref().map(StoreGrant::epoch);
+        // A leaving tenant gets no new grant, so it may still have that of an earlier epoch.
+        let epoch = self
+            .grant
+            .as_ref()
+            .filter(|_| self.drain.is_none())
+            .map(StoreGrant::epoch);
         let version = rollout.map(|rollout| format!("v{}", rollout.active().version));
         let restarts = self.pods.observed.pods.iter().map(|pod| pod.instance.restarts);
         let ready_replicas = match self.resize_error() {
@@ -96,6 +102,8 @@ impl Worker<'_> {
         self.host.status_cache.set(TenantReport {
             tenant: self.tenant.to_owned(),
             epoch: epoch.or(desired.map(|intent| intent.epoch)).unwrap_or(0),
+            role: self.role,
+            drained: self.drain.as_ref().is_some_and(|drain| drain.is_complete),
             kubernetes_version: version.filter(|_| has_served).unwrap_or_default(),
             restarts: restarts.max().unwrap_or(0),
             size: self
@@ -114,6 +122,9 @@ impl Worker<'_> {
         let Obstacle { message, is_fatal } = self.obstacle();
         match desired {
             None => (TenantState::Stopping, error_or("its pods are being stopped")),
+            _ if self.drain.is_some() && !self.traffic.health().ready => {
+                (TenantState::Stopping, "it is leaving this host".into())
+            }
             _ if self.stop_deadline.is_some() => (TenantState::Starting, error_or("its old pods are being stopped")),
             _ if self.grant.as_ref().is_some_and(StoreGrant::fenced) => (
                 TenantState::Unhealthy,

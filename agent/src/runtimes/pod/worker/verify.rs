@@ -39,9 +39,13 @@ impl Worker<'_> {
     /// Checks the new programs once the previous pods are gone. Returns true if they have passed.
     pub(super) async fn verify(&mut self, intent: &TenantIntent) -> Result<bool, AgentError> {
         let is_due = |state: &State| state.rollout.is_verifying() && !self.pods.has_retired(state, self.now);
-        if !self.pods.was_ready || !self.state.as_ref().is_some_and(is_due) {
+        if !self.pods.was_ready || !self.state.as_ref().is_some_and(is_due) || self.is_held(intent) {
             self.verification = None;
             return Ok(false);
+        }
+        // The programs of a standby never get the leases.
+        if !intent.role.runs_controllers() {
+            return Ok(true);
         }
         let Some(Unhealthy { component, problem }) = self.find_unhealthy(intent).await? else {
             self.verification = None;
