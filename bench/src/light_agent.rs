@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{AsyncBufReadExt as _, TryStreamExt as _};
+use hanse_api::fleet::HostRole;
 use hanse_api::fleet::intent::{AgentReport, ApplyResult, Intent, TenantIntent, TenantReport, TenantState};
 use hanse_api::nodes::intent::{NodesIntent, WATCH_PATH};
 use hanse_api::nodes::report::{NodeReport, NodesReport, REPORT_PATH};
@@ -134,6 +135,8 @@ impl LightAgent {
                 let (ready_at, mut task) = previous.remove(&key).unwrap_or((now + self.start_time, JoinSet::new()));
                 if ready_at > now {
                     next = next.min(ready_at);
+                } else if !tenant.role.runs_controllers() {
+                    task = JoinSet::new();
                 } else if tenant.private_nodes && task.is_empty() {
                     task.spawn(run_nodes(dialer.clone(), key.clone()));
                 }
@@ -167,6 +170,8 @@ fn tenant_report(tenant: &TenantIntent, is_ready: bool) -> TenantReport {
     let starting = TenantReport {
         tenant: tenant.tenant.clone(),
         epoch: tenant.epoch,
+        role: tenant.role,
+        drained: tenant.role == HostRole::Leaving,
         ..TenantReport::default()
     };
     if !is_ready {

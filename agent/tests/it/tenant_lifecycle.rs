@@ -4,6 +4,7 @@
 mod distance;
 mod egress;
 mod node_pools;
+mod roles;
 
 use crate::support::{Etcd, EtcdUplink, start_fake_gateway, tenant_pki};
 use hanse_agent::proxy::egress::EgressConfig;
