@@ -54,9 +54,10 @@ const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 48 << 20;
 /// A server's receive window for the connection of a node, in bytes. Nodes are many, and hostile.
 const NODE_WINDOW: u32 = 16 << 20;
-/// Liveness of a node's connections. A dead server must be noticed well before Kubernetes marks the node as not ready.
+/// Liveness of a node's connections. The node's watchdog gives up on a server after about three keep-alive intervals,
+/// so that a controller in a pod can still renew its Lease within client-go's default deadline of 10 seconds.
 const NODE_LIVENESS: Liveness = Liveness {
-    keep_alive: Duration::from_secs(4),
+    keep_alive: Duration::from_secs(1),
     idle: Duration::from_secs(15),
 };
 /// Limits on the data of streams that are not being read. Twelve such streams would fill [`CONNECTION_WINDOW`].

@@ -194,7 +194,11 @@ async fn drain_when_removed(dialer: &Inner, link: &Link, removed: &CancellationT
 async fn run_watchdog(dialer: &Inner, link: &Link) {
     match link.protocol {
         Protocol::Store => watchdog::watch(dialer, link).await,
-        Protocol::Control | Protocol::Node => {
+        Protocol::Node => {
+            link.conn.limit_backlogs(&dialer.backlogs);
+            watchdog::watch(dialer, link).await;
+        }
+        Protocol::Control => {
             link.conn.limit_backlogs(&dialer.backlogs);
             std::future::pending().await
         }

@@ -12,6 +12,7 @@ mod groups;
 mod lifecycle;
 mod link;
 mod redial;
+mod relayed;
 mod replica;
 mod store;
 mod transport;
@@ -28,7 +29,6 @@ use crate::hub::TunnelDeps;
 use crate::identity::{Credentials, Identity, Protocol};
 use crate::interface::{AgentEvents, Body, Transport, TunnelIo, Uplink};
 use crate::quic::{BACKLOG_LIMITS, Connector, QuicBacklogs, VerifiedPath};
-use crate::relay;
 use crate::settings::Settings;
 use crate::wire::{self, DialHead, ReplicaState, StoreHead};
 use async_trait::async_trait;
@@ -419,19 +419,7 @@ impl Uplink for Dialer {
     }
 
     async fn dial(&self, head: DialHead) -> Result<TunnelIo, DialError> {
-        let inner = &self.inner;
-        // The store connection is not used, because a stream that is not read could block every tenant's calls.
-        let mut links = inner.links_of(inner.main_protocol());
-        links.sort_by_cached_key(|link| (link.is_draining(), !inner.prefers(link), link.conn.rtt()));
-
-        let mut outcome = Err(DialError::Unavailable("no server is connected".to_owned()));
-        for link in links {
-            outcome = relay::dial(&link.conn, &head, relay::CALLER_TIMEOUT, &*inner.deps.clock).await;
-            if !outcome.as_ref().is_err_and(DialError::retryable) {
-                break;
-            }
-        }
-        outcome
+        self.inner.dial(&head).await
     }
 }
 

@@ -2,12 +2,12 @@
 
 use super::Inner;
 use super::link::Link;
+use super::watchdog::silence_limit;
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::identity::Protocol;
 use crate::interface::Transport;
 use crate::quic::{Conn, VerifiedPath};
-use crate::settings::suspect_after;
 use futures::{FutureExt as _, StreamExt as _};
 use hanse_base::clock::timeout;
 use std::convert::Infallible;
@@ -118,9 +118,7 @@ async fn replace_failed_paths(dialer: &Inner, link: &Link) -> Infallible {
             silent = silent.max(keep_alive);
         }
 
-        // Every connection waits as long for the response to a keep-alive as a store connection does.
-        let store = settings.store.keep_alive;
-        let limit = keep_alive + suspect_after(settings.suspect_after, store, conn.rtt()).saturating_sub(store);
+        let limit = silence_limit(settings, link.protocol, conn.rtt());
         // One search per silence, because a dead server makes all of its agents search at once.
         if !has_ended && (silent < limit || has_searched) {
             continue;

@@ -1,9 +1,11 @@
-//! Failure detector for store connections: marks a silent connection as suspect, and later as dead.
+//! Failure detector for store connections and those of nodes: marks a silent connection as suspect, and later as dead.
 
 use super::Inner;
 use super::link::Link;
 use crate::error_code::Code;
-use crate::settings::suspect_after;
+use crate::identity::Protocol;
+use crate::quic::liveness;
+use crate::settings::{Settings, suspect_after};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -43,13 +45,21 @@ impl SilenceCounter {
     }
 }
 
-/// Monitors a store connection, and closes it once it is dead.
+/// Returns the silence after which a connection of `protocol` is suspect. Every connection waits as long for the
+/// response to a keep-alive as a store connection does.
+pub(super) fn silence_limit(settings: &Settings, protocol: Protocol, rtt: Duration) -> Duration {
+    let store = settings.store.keep_alive;
+    let response_time = suspect_after(settings.suspect_after, store, rtt).saturating_sub(store);
+    liveness(settings, protocol).keep_alive + response_time
+}
+
+/// Monitors a connection, and closes it once it is dead.
 pub(super) async fn watch(dialer: &Inner, link: &Link) {
     let settings = &dialer.settings;
     let mut silence = SilenceCounter::default();
     loop {
         dialer.deps.clock.sleep(settings.watchdog_step).await;
-        let limit = suspect_after(settings.suspect_after, settings.store.keep_alive, link.conn.rtt());
+        let limit = silence_limit(settings, link.protocol, link.conn.rtt());
         let health = silence.step(link.conn.received(), settings.watchdog_step, limit);
         let suspect = health != Health::Alive;
         if link.suspect.swap(suspect, Ordering::Relaxed) != suspect {
@@ -79,6 +89,24 @@ mod tests {
         assert_eq!(seen[9], Health::Dead);
         assert_eq!(silence.step(2, STEP, LIMIT), Health::Alive);
         assert_eq!(silence.step(2, STEP, LIMIT), Health::Alive);
+    }
+
+    #[test]
+    fn node_is_as_patient_with_a_keep_alive_as_a_store_connection() {
+        let settings = Settings::default();
+        for (protocol, rtt_millis, expected_millis) in [
+            (Protocol::Store, 100, 1000),
+            (Protocol::Node, 0, 1600),
+            (Protocol::Node, 100, 1600),
+            (Protocol::Node, 400, 2200),
+        ] {
+            let limit = silence_limit(&settings, protocol, Duration::from_millis(rtt_millis));
+            assert_eq!(
+                limit,
+                Duration::from_millis(expected_millis),
+                "{protocol:?} {rtt_millis}"
+            );
+        }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Tests of the sessions of nodes, most of them with a node that ignores the protocol.
 
+use super::relay::Relay;
 use super::*;
 use crate::error::DialError;
 use crate::error_code::Code;
@@ -291,7 +292,45 @@ async fn agent_tries_the_next_server_and_still_reports_with_many_connections_ope
     }
 }
 
+async fn node_leaves_a_silent_server(transport: Transport) {
+    let mut setup = Setup::new(transport);
+    setup.fixture.settings.suspect_after = Settings::default().suspect_after;
+    let preferred = setup.fixture.server("s0");
+    preferred.hub.serve_nodes(setup.nodes.clone());
+    let relay = Relay::over(transport, preferred.address).await;
+    let servers = [("s0", relay.address), ("s1", setup.server.address)];
+    let node = setup.fixture.agent_with(setup.node.clone(), &servers, echo());
+    node.connected(2).await;
+    let mut open = node.dialer.dial(DialHead::default()).await.unwrap();
+
+    relay.cut();
+
+    let mut next = node.dialer.dial(DialHead::default()).await.unwrap();
+    assert_echoes(&mut next).await;
+    // QUIC's idle timeout would come much later, and has another message.
+    let error = soon("the end", open.read_u8()).await.unwrap_err();
+    assert!(error.to_string().contains("closed by this end"), "{error}");
+}
+
+async fn agent_does_not_dial_through_a_silent_server(transport: Transport) {
+    let mut setup = Setup::new(transport);
+    setup.fixture.settings.suspect_after = Settings::default().suspect_after;
+    let starting = setup.fixture.server("s0");
+    let relay = Relay::over(transport, setup.server.address).await;
+    let servers = [("s0", starting.address), ("s1", relay.address)];
+    let agent = setup.fixture.agent("eu", &servers, echo());
+    agent.connected(4).await;
+
+    relay.cut();
+
+    // The error is that of the last server whose response was awaited.
+    let error = agent.dialer.dial(DialHead::default()).await.unwrap_err();
+    assert_eq!(error, DialError::Unavailable("the server is starting".into()));
+}
+
 over_both_transports! {
+    node_leaves_a_silent_server,
+    agent_does_not_dial_through_a_silent_server,
     each_protocol_accepts_only_its_own_identity_and_key,
     node_cannot_call_the_store_report_or_pose_as_an_agent,
     node_cannot_choose_its_destination,

@@ -119,29 +119,45 @@ impl Hub {
     pub(in crate::hub) async fn dial_from_remote_node(&self, head: &DialHead) -> Option<Result<TunnelIo, DialError>> {
         let peers = &self.inner.peers;
         let clock = &*self.inner.deps.clock;
-        let mut links: Vec<Conn> = {
+        let mut links: Vec<(String, Conn)> = {
             let directory = peers.directory.read();
             let links = peers.links.read();
             directory
                 .servers(clock.mono())
-                .filter_map(|server| links.get(server).cloned())
+                .filter_map(|server| Some((server.clone(), links.get(server)?.clone())))
                 .collect()
         };
-        links.sort_by_cached_key(Conn::rtt);
+        links.sort_by_cached_key(|(_, conn)| conn.rtt());
 
         let deadline = clock.mono() + relay::SERVER_TIMEOUT;
-        for conn in links {
+        for (server, conn) in links {
             let limit = deadline.checked_sub(clock.mono())?;
             let dialing = async {
                 let frames = route("", false)?;
                 relay::dial_after(frames, &conn, head, head.holder(), limit, clock).await
             };
-            let outcome = dialing.await;
+            let outcome: Result<TunnelIo, DialError> = tokio::select! {
+                outcome = dialing => outcome,
+                // A dead server would use up the time of the others.
+                () = self.wait_until_not_serving(&server) => continue,
+            };
             if !outcome.as_ref().is_err_and(DialError::retryable) {
                 return Some(peers.count("to_node", outcome));
             }
         }
         None
+    }
+
+    /// Completes once `server` has stopped announcing its agents, or has begun to drain.
+    async fn wait_until_not_serving(&self, server: &str) {
+        let clock = &self.inner.deps.clock;
+        let is_serving = || {
+            let directory = self.inner.peers.directory.read();
+            directory.servers(clock.mono()).any(|serving| serving == server)
+        };
+        while is_serving() {
+            clock.sleep(self.inner.settings.watchdog_step).await;
+        }
     }
 }
 
