@@ -197,7 +197,7 @@ async fn follow_renewals(dir: &DataDir, dialer: &Dialer) {
 async fn forward(listener: TcpListener, dialer: &Dialer, deps: &TunnelDeps) -> Infallible {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        let stream = match listener.accept().await {
+        let mut stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -215,17 +215,20 @@ async fn forward(listener: TcpListener, dialer: &Dialer, deps: &TunnelDeps) -> I
         deps.supervisor.spawn(TaskKind::Session, "API connection", async move {
             let _permit = permit;
             stream.set_nodelay(true)?;
-            match dial_api_server(&dialer, &*clock).await {
-                Ok(upstream) => {
-                    if let Err(error) = splice(TunnelIo::new(stream), upstream, &*clock).await {
-                        tracing::debug!(%error, "a connection to the API server was aborted");
-                    }
-                }
-                Err(error) => tracing::warn!(%error, "cannot connect to the API server"),
+            if let Err(error) = relay_to_api_server(&mut stream, &dialer, &*clock).await {
+                tracing::debug!(%error, "a connection to the API server was aborted");
+                // A reset discards what is queued, and fails the client's requests at once.
+                stream.set_zero_linger()?;
             }
             Ok(())
         });
     }
+}
+
+async fn relay_to_api_server(client: &mut TcpStream, dialer: &Dialer, clock: &dyn Clock) -> Result<(), DialError> {
+    let upstream = dial_api_server(dialer, clock).await;
+    let upstream = upstream.inspect_err(|error| tracing::warn!(%error, "cannot connect to the API server"))?;
+    Ok(splice(client, upstream, clock).await?)
 }
 
 async fn dial_api_server(dialer: &Dialer, clock: &dyn Clock) -> Result<TunnelIo, DialError> {

@@ -31,6 +31,7 @@ struct Server {
     address: std::sync::OnceLock<String>,
     enrolments: AtomicUsize,
     revoked: AtomicBool,
+    has_lost_host: AtomicBool,
     deps: TunnelDeps,
 }
 
@@ -107,6 +108,9 @@ impl NodeEvents for Server {
     }
 
     async fn node_dial(&self, _hub: &Hub, _node: &NodeGrant) -> Result<Upstream, DialError> {
+        if self.has_lost_host.load(Ordering::SeqCst) {
+            return Err(DialError::Failed("the host is lost".to_owned()));
+        }
         Ok(Upstream {
             io: TunnelIo::new(tokio::io::join(&b"API server"[..], tokio::io::sink())),
             until: Box::pin(std::future::pending()),
@@ -150,6 +154,7 @@ impl Fixture {
             address: std::sync::OnceLock::new(),
             enrolments: AtomicUsize::new(0),
             revoked: AtomicBool::new(false),
+            has_lost_host: AtomicBool::new(false),
             deps: deps.clone(),
         });
         let hub = Hub::start(config, deps, server.clone()).unwrap();
@@ -252,6 +257,10 @@ async fn node_relays_renews_and_restarts_its_kubelet_until_it_is_revoked() {
         let mut client = TcpStream::connect(listen).await.unwrap();
         client.read_to_string(&mut text).await.unwrap();
         assert_eq!(text, "API server");
+
+        fixture.server.has_lost_host.store(true, Ordering::SeqCst);
+        let aborted = async { TcpStream::connect(listen).await?.read_u8().await };
+        assert_eq!(aborted.await.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
 
         let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = pod.local_addr().unwrap().to_string();

@@ -22,8 +22,11 @@ const BUFFER: usize = 32 << 10;
 /// # Errors
 ///
 /// Returns an error if either stream fails, or if a half-closed connection times out. Both streams are then dropped,
-/// which aborts them.
-pub async fn splice(a: TunnelIo, b: TunnelIo, clock: &dyn Clock) -> Result<(), TunnelError> {
+/// which aborts them. A caller that only lends `a` must abort it.
+pub async fn splice<A>(a: A, b: TunnelIo, clock: &dyn Clock) -> Result<(), TunnelError>
+where
+    A: AsyncRead + AsyncWrite,
+{
     let (mut a_read, mut a_write) = tokio::io::split(a);
     let (mut b_read, mut b_write) = tokio::io::split(b);
     let progress = Progress::default();
