@@ -227,6 +227,9 @@ pub trait AgentHub: Send + Sync {
     /// Returns true if this server has no way to the agent of `cluster`, or if no server has heard it for about a
     /// second. Its sessions may still be open, but a request would probably be lost in them.
     fn is_silent(&self, cluster: &str) -> bool;
+    /// Completes once [`Self::is_silent`] has been true for about a second, which is two to three seconds after the
+    /// agent's last datagram. Waiting costs nothing per caller.
+    async fn wait_until_lost(&self, cluster: &str);
     /// Returns true while a drill makes this server block every agent.
     fn is_isolated(&self) -> bool {
         false

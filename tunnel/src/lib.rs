@@ -9,6 +9,7 @@
 //! - [`mod@enrol`], [`identity`], [`assertion`]: obtaining certificates, verifying peers, and signed caller identities.
 //! - [`ca_bundle`]: the trusted CAs, which change when the CA is rotated.
 //! - [`relay`]: TCP connections between nodes and agents, through a server.
+//! - [`routing`]: the choice between a tenant cluster's host and its standby.
 //! - `client_hello`: the server name of a TLS connection that may be relayed.
 //! - `exchange`, [`wire`], [`frame`]: one HTTP exchange, its protobuf messages and their framing.
 //! - [`stream`], `quic`, [`settings`]: the byte stream abstraction, its QUIC implementation and transport settings.
@@ -36,6 +37,7 @@ mod memory_stream;
 mod packet_stream;
 mod quic;
 pub mod relay;
+pub mod routing;
 pub mod settings;
 pub mod stream;
 pub mod testing;

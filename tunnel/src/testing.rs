@@ -30,6 +30,7 @@ struct Agent {
 pub struct LoopbackHub {
     agents: RwLock<BTreeMap<String, Agent>>,
     changes: watch::Sender<u64>,
+    silenced: watch::Sender<()>,
 }
 
 impl fmt::Debug for LoopbackHub {
@@ -52,6 +53,7 @@ impl LoopbackHub {
         Self {
             agents: RwLock::default(),
             changes: watch::Sender::new(0),
+            silenced: watch::Sender::new(()),
         }
     }
 
@@ -86,6 +88,7 @@ impl LoopbackHub {
         if let Some(agent) = self.agents.write().get_mut(cluster) {
             agent.is_silent = true;
         }
+        self.silenced.send_replace(());
     }
 
     fn agent(&self, cluster: &str) -> Result<Arc<dyn AgentEvents>, TunnelError> {
@@ -144,6 +147,20 @@ impl AgentHub for LoopbackHub {
 
     fn is_silent(&self, cluster: &str) -> bool {
         self.agents.read().get(cluster).is_none_or(|agent| agent.is_silent)
+    }
+
+    /// This hub has no clock, so a silent agent is lost at once.
+    async fn wait_until_lost(&self, cluster: &str) {
+        let mut changes = self.changes.subscribe();
+        let mut silenced = self.silenced.subscribe();
+        while !self.is_silent(cluster) {
+            // This hub owns the senders, so neither fails.
+            tokio::select! {
+                biased;
+                _changed = changes.changed() => {}
+                _silenced = silenced.changed() => {}
+            }
+        }
     }
 
     fn changes(&self) -> watch::Receiver<u64> {

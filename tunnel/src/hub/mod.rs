@@ -5,11 +5,12 @@
 //!
 //! - `session`: one connection of an agent. `agents`: its lifecycle. `replicas`: all sessions of one agent.
 //! - `nodes`: the sessions of nodes. `peers`: the relay to agents and nodes that other servers hold.
-//! - `tcp`: connections that arrive through the gateway.
+//! - `tcp`: connections that arrive through the gateway. `losses`: agents that have stayed silent.
 //! - `renewal`: the certificates of connected agents and nodes. `isolation`: agents that are blocked.
 
 mod agents;
 mod isolation;
+mod losses;
 mod nodes;
 mod peers;
 mod renewal;
@@ -117,6 +118,7 @@ struct Inner {
     sessions: RwLock<BTreeMap<String, AgentSessions>>,
     agent_keys: RwLock<AgentKeys>,
     blocked: RwLock<BlockedAgents>,
+    losses: losses::Losses,
     nodes: nodes::Nodes,
     peers: peers::Peers,
     members: watch::Sender<Option<Bytes>>,
@@ -184,6 +186,7 @@ impl Hub {
             sessions: RwLock::default(),
             agent_keys: RwLock::default(),
             blocked: RwLock::default(),
+            losses: losses::Losses::default(),
             nodes: nodes::Nodes::default(),
             peers: peers::Peers::new(),
             members: watch::Sender::new(None),
@@ -214,9 +217,23 @@ impl Hub {
             Ok(())
         });
 
-        Ok(Self {
+        let hub = Self {
             inner: Opaque::new(inner),
-        })
+        };
+        hub.spawn_loss_detection();
+        Ok(hub)
+    }
+
+    fn spawn_loss_detection(&self) {
+        let hub = self.clone();
+        let supervisor = &self.inner.deps.supervisor;
+        let stopping = supervisor.shutdown_token().phase(Phase::Agents);
+        supervisor.spawn(TaskKind::Session, "tunnel losses", async move {
+            let inner = &hub.inner;
+            let sampling = inner.losses.run(&*inner.deps.clock, |cluster| hub.is_silent(cluster));
+            stopping.run_until_cancelled(sampling).await;
+            Ok(())
+        });
     }
 
     /// Returns the UDP address that the hub listens on.
@@ -434,6 +451,12 @@ impl AgentHub for Hub {
 
     fn is_silent(&self, cluster: &str) -> bool {
         !self.has_way_to(cluster) || !self.is_heard(cluster)
+    }
+
+    async fn wait_until_lost(&self, cluster: &str) {
+        let mut is_lost = self.inner.losses.subscribe(cluster);
+        // The sender is kept for as long as it has a receiver.
+        let _is_closed = is_lost.wait_for(|is_lost| *is_lost).await.is_err();
     }
 
     fn changes(&self) -> watch::Receiver<u64> {
