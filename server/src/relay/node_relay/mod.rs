@@ -1,6 +1,6 @@
-//! Enrols real nodes, and relays connections between each node and the agent that hosts its tenant cluster.
+//! Enrols real nodes, and relays connections between each node and the agents that host its tenant cluster.
 //!
-//! A node's tenant comes from its credential, and a tenant's host from this server's cache. Neither end names the
+//! A node's tenant comes from its credential, and a tenant's hosts from this server's cache. Neither end names the
 //! other's identity, so a node reaches only its own API server, and an agent only the nodes of its own tenants.
 
 #[cfg(test)]
@@ -9,7 +9,9 @@ mod tests;
 use super::agent_sync::{list_local, server_list};
 use super::tunnel_handlers::TunnelHandlers;
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use hanse_api::Conditions;
+use hanse_api::fleet::Routes;
 use hanse_api::fleet::intent::ControlPlaneConfig;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_CREDENTIALS, REVOKED_KEYS, SERVERS};
 use hanse_api::nodes::NodeClaim;
@@ -23,11 +25,12 @@ use hanse_crypto::pki::Ca;
 use hanse_crypto::seal::{SealError, Sealer};
 use hanse_gateway::Authorizer;
 use hanse_nodes::credentials::{self, CredentialError, Home};
-use hanse_regions::{Regions, tenant_pki};
+use hanse_regions::{HostCheckError, Regions, tenant_pki};
 use hanse_shares::{Capacity, Eviction, Holder, Meter, Pools};
 use hanse_state::Registries;
 use hanse_state::objects::{ObjectError, ObjectEvent, Objects};
 use hanse_telemetry::metrics::{self, GaugeGuard, IntCounterVec, IntGaugeVec, Registry};
+use hanse_tunnel::routing::{choose_host, wait_until_replaced};
 use hanse_tunnel::{
     DialError, DialHead, EnrolledNode, EnrolmentToken, Hub, NodeEnrolments, NodeEvents, NodeGrant, NodeRejection,
     TunnelIo, Upstream,
@@ -36,7 +39,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Interval at which an open connection checks that its tenant has not moved to another host.
+/// Interval at which an open connection checks that its host may still serve its tenant.
 const HOST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum time between two checks of all nodes. Any user can change some permission.
 const MIN_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -53,8 +56,12 @@ const MAX_ADDRESS_BYTES: usize = 260;
 
 /// What the relay needs to know about tenant clusters.
 trait Tenants: Send + Sync {
-    /// Returns the host cluster and host epoch of `tenant`.
-    fn host(&self, tenant: &str) -> Option<(String, u64)>;
+    /// Returns the hosts that serve `tenant`.
+    fn routes(&self, tenant: &str) -> Option<Routes>;
+    /// Returns the host epoch of `cluster`, if it is a host of `tenant`.
+    fn epoch(&self, cluster: &str, tenant: &str) -> Option<u64>;
+    /// Fails unless `cluster` is a host of `tenant` at `epoch`.
+    fn check(&self, cluster: &str, tenant: &str, epoch: u64) -> Result<(), HostCheckError>;
     /// Returns the namespace of `tenant`.
     fn namespace(&self, tenant: &str) -> Option<String>;
     /// Returns the sealed keys of `tenant`, and the settings of its control plane.
@@ -62,8 +69,22 @@ trait Tenants: Send + Sync {
 }
 
 impl Tenants for OnceLock<Regions> {
-    fn host(&self, tenant: &str) -> Option<(String, u64)> {
-        self.get()?.hosts().host(tenant)
+    fn routes(&self, tenant: &str) -> Option<Routes> {
+        self.get()?.hosts().routes(tenant)
+    }
+
+    fn epoch(&self, cluster: &str, tenant: &str) -> Option<u64> {
+        self.get()?.hosts().read(tenant, |cache| {
+            let store = &cache.host_of(tenant)?.object.spec;
+            store.host(cluster).map(|host| host.epoch)
+        })
+    }
+
+    fn check(&self, cluster: &str, tenant: &str, epoch: u64) -> Result<(), HostCheckError> {
+        let regions = self.get().ok_or_else(|| HostCheckError::UnknownTenant {
+            tenant: tenant.to_owned(),
+        })?;
+        regions.hosts().check(cluster, tenant, epoch)
     }
 
     fn namespace(&self, tenant: &str) -> Option<String> {
@@ -248,6 +269,10 @@ async fn watch_deletions(objects: &Objects, kind: &KindName, hub: &Hub) -> Resul
     Ok(())
 }
 
+fn no_host() -> DialError {
+    DialError::Unavailable("this server knows of no host of the tenant cluster".to_owned())
+}
+
 impl NodeRelay {
     fn serve(self, hub: &Hub, supervisor: &Supervisor) {
         for kind in [NODE_CREDENTIALS, NODE_CLAIMS] {
@@ -330,24 +355,19 @@ impl NodeRelay {
         })
     }
 
-    fn host(&self, tenant: &str) -> Result<(String, u64), DialError> {
-        let unknown = || DialError::Unavailable("this server knows of no host of the tenant cluster".to_owned());
-        self.tenants.host(tenant).ok_or_else(unknown)
-    }
-
-    /// Runs `dial` within the limits. The connection ends once `host` no longer hosts `tenant` at that epoch, or a
-    /// smaller holder needs its share.
+    /// Runs `dial` within the limits. The connection ends once `cluster` is no longer a host of `tenant` at `epoch`, or
+    /// a smaller holder needs its share.
     async fn connect(
         &self,
         direction: &Direction,
         tenant: &str,
-        host: &(String, u64),
+        cluster: &str,
+        epoch: u64,
         dial: impl Future<Output = Result<TunnelIo, DialError>>,
     ) -> Result<Upstream, DialError> {
         let namespace = self.tenants.namespace(tenant).unwrap_or_default();
         let holder = Holder::of_namespace(&namespace).member(tenant);
         let eviction = Eviction::default();
-        let (cluster, _) = host;
         let share = direction.by_host.of(cluster).acquire(&holder, 1, &eviction);
         let share = share.map_err(|over_share| DialError::Unavailable(over_share.to_string()))?;
 
@@ -356,10 +376,10 @@ impl NodeRelay {
         let tenants = Arc::clone(&self.tenants);
         let clock = Arc::clone(&self.clock);
         let tenant = tenant.to_owned();
-        let host = Some(host.clone());
+        let cluster = cluster.to_owned();
         let until = Box::pin(async move {
             let _held = (share, counted);
-            while tenants.host(&tenant) == host {
+            while tenants.check(&cluster, &tenant, epoch).is_ok() {
                 tokio::select! {
                     () = clock.sleep(HOST_CHECK_INTERVAL) => {}
                     _over_share = eviction.wait() => return,
@@ -369,26 +389,71 @@ impl NodeRelay {
         Ok(Upstream { io, until })
     }
 
+    /// Connects a node to its tenant's host, or to the other one if that fails.
     async fn connect_node(&self, hub: &Hub, node: &NodeGrant) -> Result<Upstream, DialError> {
-        let host = self.host(&node.tenant)?;
-        let dial = hub.dial_api_server(&host.0, &node.tenant);
-        self.connect(&self.from_node, &node.tenant, &host, dial).await
+        let tenant = &node.tenant;
+        let routes = self.tenants.routes(tenant).ok_or_else(no_host)?;
+        let first = choose_host(hub, &routes, None);
+        let error = match self.connect_to_host(hub, tenant, first).await {
+            Ok(upstream) => return Ok(upstream),
+            Err(error) => error,
+        };
+
+        // The hosts may have changed during that attempt.
+        let routes = self.tenants.routes(tenant).ok_or_else(no_host)?;
+        let second = choose_host(hub, &routes, Some(first));
+        if second == first {
+            return Err(error);
+        }
+        self.connect_to_host(hub, tenant, second).await
+    }
+
+    /// Connects to the API server of `tenant` on `cluster`. The attempt and the connection end if another host takes
+    /// over from that one because it is lost, so that clients need not wait for their own timeouts.
+    async fn connect_to_host(&self, hub: &Hub, tenant: &str, cluster: &str) -> Result<Upstream, DialError> {
+        let epoch = self.tenants.epoch(cluster, tenant).ok_or_else(no_host)?;
+        let dial = hub.dial_api_server(cluster, tenant);
+        let mut replaced = self.replaced(hub, tenant, cluster);
+        let Upstream { io, until } = tokio::select! {
+            connected = self.connect(&self.from_node, tenant, cluster, epoch, dial) => connected?,
+            () = &mut replaced => {
+                return Err(DialError::Unavailable("the host of the tenant cluster does not respond".to_owned()));
+            }
+        };
+
+        let until = Box::pin(async move {
+            tokio::select! {
+                () = until => {}
+                () = replaced => {}
+            }
+        });
+        Ok(Upstream { io, until })
+    }
+
+    /// Returns a future that completes once `cluster` is lost and another host serves `tenant`.
+    fn replaced(&self, hub: &Hub, tenant: &str, cluster: &str) -> BoxFuture<'static, ()> {
+        let hub = hub.clone();
+        let tenants = Arc::clone(&self.tenants);
+        let clock = Arc::clone(&self.clock);
+        let tenant = tenant.to_owned();
+        let cluster = cluster.to_owned();
+        Box::pin(async move {
+            wait_until_replaced(&hub, &*clock, &cluster, || tenants.routes(&tenant)).await;
+        })
     }
 
     async fn connect_agent(&self, hub: &Hub, cluster: &str, head: DialHead) -> Result<Upstream, DialError> {
-        let host = self.host(&head.tenant)?;
-        let (host_cluster, host_epoch) = &host;
-        if head.epoch > *host_epoch {
-            let reason = format!("this server does not know host epoch {} yet", head.epoch);
-            return Err(DialError::Unavailable(reason));
-        }
-        if host_cluster != cluster || *host_epoch != head.epoch {
-            let reason = format!(
-                "cluster {cluster} does not host the tenant cluster at epoch {}",
-                head.epoch
-            );
-            return Err(DialError::Failed(reason));
-        }
+        let epoch = head.epoch;
+        let checked = self.tenants.check(cluster, &head.tenant, epoch);
+        checked.map_err(|rejection| match rejection {
+            HostCheckError::UnknownTenant { .. } => no_host(),
+            HostCheckError::UnknownEpoch { .. } => {
+                DialError::Unavailable(format!("this server does not know host epoch {epoch} yet"))
+            }
+            HostCheckError::WrongHost { .. } | HostCheckError::StaleEpoch { .. } => DialError::Failed(format!(
+                "cluster {cluster} does not host the tenant cluster at epoch {epoch}"
+            )),
+        })?;
         if !(1..=MAX_ADDRESS_BYTES).contains(&head.address.len()) {
             return Err(DialError::Failed("the address must be host:port".to_owned()));
         }
@@ -398,7 +463,7 @@ impl NodeRelay {
             name: head.node,
         };
         let dial = hub.dial_from_node(&node, &head.address);
-        self.connect(&self.to_node, &node.tenant, &host, dial).await
+        self.connect(&self.to_node, &node.tenant, cluster, epoch, dial).await
     }
 
     fn count(&self, direction: &Direction, outcome: Result<Upstream, DialError>) -> Result<Upstream, DialError> {

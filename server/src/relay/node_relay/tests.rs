@@ -2,6 +2,8 @@
 
 use super::*;
 use bytes::Bytes;
+use hanse_api::Timestamp;
+use hanse_api::fleet::TenantStoreSpec;
 use hanse_api::status::Status;
 use hanse_base::BoxError;
 use hanse_base::clock::testing::PauseFreeClock;
@@ -28,15 +30,67 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(hanse_testkit::TIMEOUT, future).await.unwrap()
 }
 
-/// The host and epoch of each tenant. Only `t1` has keys.
+/// The hosts of each tenant. Only `t1` has keys.
 struct Placement {
-    hosts: Mutex<BTreeMap<String, (String, u64)>>,
+    stores: Mutex<BTreeMap<String, TenantStoreSpec>>,
     sealed_pki: String,
 }
 
+fn hosted_by(cluster: &str, epoch: u64) -> TenantStoreSpec {
+    let mut store = TenantStoreSpec {
+        cluster: cluster.to_owned(),
+        ..TenantStoreSpec::default()
+    };
+    while store.epochs.current() < epoch {
+        store.epochs.advance();
+    }
+    store
+}
+
+impl Placement {
+    fn store(&self, tenant: &str) -> Option<TenantStoreSpec> {
+        self.stores.lock().unwrap().get(tenant).cloned()
+    }
+
+    /// Changes the hosts of `t1`.
+    fn change(&self, change: impl FnOnce(&mut TenantStoreSpec)) {
+        change(self.stores.lock().unwrap().get_mut("t1").unwrap());
+    }
+
+    /// Gives `t1` a ready standby, which has epoch 4.
+    fn add_standby(&self, cluster: &str) {
+        self.change(|store| store.add_standby(cluster, 0, Timestamp::default()));
+    }
+}
+
 impl Tenants for Placement {
-    fn host(&self, tenant: &str) -> Option<(String, u64)> {
-        self.hosts.lock().unwrap().get(tenant).cloned()
+    fn routes(&self, tenant: &str) -> Option<Routes> {
+        let store = self.store(tenant)?;
+        Some(Routes {
+            primary: store.cluster.clone(),
+            ready_standby: store.epochs.standby().map(|standby| standby.cluster.clone()),
+            second: store.epochs.second().map(|second| second.cluster.clone()),
+        })
+    }
+
+    fn epoch(&self, cluster: &str, tenant: &str) -> Option<u64> {
+        let store = self.store(tenant)?;
+        store.host(cluster).map(|host| host.epoch)
+    }
+
+    fn check(&self, cluster: &str, tenant: &str, epoch: u64) -> Result<(), HostCheckError> {
+        if self.epoch(cluster, tenant) == Some(epoch) {
+            return Ok(());
+        }
+        let tenant = tenant.to_owned();
+        Err(match self.store(&tenant) {
+            None => HostCheckError::UnknownTenant { tenant },
+            Some(store) if epoch > store.epochs.highest() => HostCheckError::UnknownEpoch { tenant, called: epoch },
+            Some(_) => HostCheckError::WrongHost {
+                tenant,
+                cluster: cluster.to_owned(),
+            },
+        })
     }
 
     fn namespace(&self, _tenant: &str) -> Option<String> {
@@ -53,6 +107,7 @@ impl Tenants for Placement {
 }
 
 /// An agent or a node. Each connection to it starts with a line that says who was asked for what, and stays open.
+/// The one named `leaving` rejects all connections.
 struct Peer(String);
 
 #[async_trait]
@@ -68,6 +123,9 @@ impl AgentEvents for Peer {
     fn intent(&self, _server: &str, _intent: Bytes) {}
 
     async fn dial(&self, head: DialHead) -> Result<Upstream, DialError> {
+        if self.0 == "leaving" {
+            return Err(DialError::Failed("the host is leaving".to_owned()));
+        }
         let (near, mut far) = tokio::io::duplex(1024);
         let line = format!("{} {}{}\n", self.0, head.tenant, head.address);
         far.write_all(line.as_bytes()).await.unwrap();
@@ -133,9 +191,9 @@ impl Fixture {
         let pki = TestPki::new(clock.wall()).unwrap();
         let sealer = Sealer::from_key(&[7; 32]).unwrap();
         let keys = tenant_pki::generate("t1", clock.wall()).unwrap();
-        let hosts = [("t1", "eu", 3), ("t2", "us", 1)].map(|(id, host, epoch)| (id.into(), (host.into(), epoch)));
+        let hosts = [("t1", "eu", 3), ("t2", "us", 1)].map(|(id, host, epoch)| (id.into(), hosted_by(host, epoch)));
         let placement = Arc::new(Placement {
-            hosts: Mutex::new(BTreeMap::from(hosts)),
+            stores: Mutex::new(BTreeMap::from(hosts)),
             sealed_pki: tenant_pki::seal(&sealer, &*rng, "t1", &keys).unwrap(),
         });
         let config = HubConfig {
@@ -208,7 +266,8 @@ impl Fixture {
         ))
     }
 
-    async fn connect(&self, name: &str, credentials: Credentials) -> Dialer {
+    /// Connects an agent or a node. Only an agent with a store connection is heard.
+    async fn connect(&self, name: &str, credentials: Credentials, has_store: bool) -> Dialer {
         let server = ServerAddress {
             name: "s1".into(),
             address: self.hub.local_addr().unwrap().to_string(),
@@ -220,13 +279,14 @@ impl Fixture {
             },
             credentials,
             version: "test".into(),
-            store: false,
+            store: has_store,
             local: None,
             settings: Settings::default(),
         };
         let dialer = Dialer::start(config, self.deps.clone(), Arc::new(Peer(name.into()))).unwrap();
         let mut changes = dialer.changes();
-        while dialer.connections().is_empty() {
+        let expected = if has_store { 2 } else { 1 };
+        while dialer.connections().len() < expected {
             soon(changes.changed()).await.unwrap();
         }
         dialer
@@ -234,12 +294,20 @@ impl Fixture {
 
     async fn node(&self, name: &str) -> Dialer {
         let (credentials, _) = self.enrol(&self.claim(name).await).await.unwrap();
-        self.connect(name, credentials).await
+        self.connect(name, credentials, false).await
     }
 
+    async fn heard_agent(&self, cluster: &str) -> Dialer {
+        let dialer = self.connect(cluster, self.pki.agent(cluster).unwrap(), true).await;
+        let is_heard = async || !self.hub.is_silent(cluster);
+        eventually("the agent to be heard", is_heard).await.unwrap();
+        dialer
+    }
+
+    /// Connects an agent that serves, although the server takes it for silent.
     async fn agent(&self, cluster: &str) -> Dialer {
         let mut changes = self.hub.changes();
-        let dialer = self.connect(cluster, self.pki.agent(cluster).unwrap()).await;
+        let dialer = self.connect(cluster, self.pki.agent(cluster).unwrap(), false).await;
         while !self.hub.sessions().iter().any(|session| session.cluster == cluster) {
             soon(changes.changed()).await.unwrap();
         }
@@ -322,11 +390,62 @@ async fn node_reaches_only_its_own_tenant_and_follows_it_to_another_host() {
     let (line, mut to_api_server) = dial(&node, DialHead::default()).await.unwrap();
     assert_eq!(line, "eu t1");
     let (_, mut to_kubelet) = dial(&eu, kubelet("t1", 3, "n1")).await.unwrap();
-    let moved = ("us".to_owned(), 4);
-    fixture.placement.hosts.lock().unwrap().insert("t1".into(), moved);
+    fixture.placement.change(|store| *store = hosted_by("us", 4));
     assert!(soon(to_api_server.read_u8()).await.is_err());
     assert!(soon(to_kubelet.read_u8()).await.is_err());
     assert_eq!(dial(&node, DialHead::default()).await.unwrap().0, "us t1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_leaves_a_silent_host_for_its_standby_without_a_promotion() {
+    let fixture = Fixture::new().await;
+    let _eu = fixture.agent("eu").await;
+    let us = fixture.heard_agent("us").await;
+    let node = fixture.node("n1").await;
+    let (line, mut to_silent_host) = dial(&node, DialHead::default()).await.unwrap();
+    assert_eq!(line, "eu t1");
+
+    fixture.placement.add_standby("us");
+
+    assert!(soon(to_silent_host.read_u8()).await.is_err());
+    assert_eq!(dial(&node, DialHead::default()).await.unwrap().0, "us t1");
+    assert_eq!(dial(&us, kubelet("t1", 4, "n1")).await.unwrap().0, "n1 127.0.0.1:10250");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_its_host_rejects_reaches_the_standby() {
+    let fixture = Fixture::new().await;
+    let _leaving = fixture.heard_agent("leaving").await;
+    let _us = fixture.heard_agent("us").await;
+    let node = fixture.node("n1").await;
+    fixture.placement.change(|store| *store = hosted_by("leaving", 3));
+    let error = dial(&node, DialHead::default()).await.unwrap_err();
+    assert!(error.to_string().contains("is leaving"), "{error}");
+
+    fixture.placement.add_standby("us");
+
+    assert_eq!(dial(&node, DialHead::default()).await.unwrap().0, "us t1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn previous_host_reaches_nodes_until_it_is_released() {
+    let fixture = Fixture::new().await;
+    let eu = fixture.heard_agent("eu").await;
+    let _us = fixture.heard_agent("us").await;
+    let node = fixture.node("n1").await;
+    fixture.placement.add_standby("us");
+    let (line, mut to_api_server) = dial(&node, DialHead::default()).await.unwrap();
+    assert_eq!(line, "eu t1");
+
+    fixture
+        .placement
+        .change(|store| store.promote_standby(Timestamp::default()));
+    assert_eq!(dial(&node, DialHead::default()).await.unwrap().0, "us t1");
+    let (_, mut to_kubelet) = dial(&eu, kubelet("t1", 3, "n1")).await.unwrap();
+
+    fixture.placement.change(|store| store.epochs.release_leaving());
+    assert!(soon(to_api_server.read_u8()).await.is_err());
+    assert!(soon(to_kubelet.read_u8()).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -419,12 +538,7 @@ async fn node_and_agent_on_different_servers_reach_each_other() {
         assert!(error.to_string().contains("is not connected"), "{error}");
     }
     for server in [&first, &second] {
-        server
-            .placement
-            .hosts
-            .lock()
-            .unwrap()
-            .insert("t1".into(), ("us".into(), 4));
+        server.placement.change(|store| *store = hosted_by("us", 4));
     }
     assert!(soon(to_api_server.read_u8()).await.is_err());
     assert!(soon(to_kubelet.read_u8()).await.is_err());
