@@ -6,12 +6,14 @@
 use super::Drills;
 use super::rules::Probe;
 use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ADMINS, Principal};
+use hanse_api::fleet::Routes;
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::Phase;
 use hanse_base::BoxError;
 use hanse_base::clock::timeout;
 use hanse_controller::ObjectRef;
 use hanse_tunnel::assertion::Claims;
+use hanse_tunnel::routing::choose_host;
 use hanse_tunnel::{AgentHub as _, RequestHead, Target, empty_body};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Method};
@@ -71,19 +73,21 @@ pub(super) fn select_tenants(drills: &Drills, clusters: &[String]) -> Vec<Tenant
     })
 }
 
-/// Probes `tenant` at its current host until it is deleted or asleep. The results go to the probe at `index`.
+/// Probes `tenant` at the host that a gateway would choose, until it is deleted or asleep. The results go to the probe
+/// at `index`.
 pub(super) async fn probe_tenant(drills: &Drills, tenant: &Tenant, probes: &watch::Sender<Vec<Probe>>, index: usize) {
-    while let Some(host) = awake_host(drills, tenant) {
+    while let Some(routes) = awake_routes(drills, tenant) {
+        let host = choose_host(&*drills.hub, &routes, None);
         let start = drills.clock.mono();
-        let response = timeout(drills.clock.as_ref(), PROBE_TIMEOUT, request(drills, &host, &tenant.id)).await;
+        let response = timeout(drills.clock.as_ref(), PROBE_TIMEOUT, request(drills, host, &tenant.id)).await;
         let response = response.unwrap_or_else(|elapsed| Err(elapsed.into()));
         if let Err(error) = &response {
             tracing::debug!(tenant = tenant.id, %error, "a probe of a drill failed");
         }
         update(probes, index, |probe| {
             probe.record(start, drills.clock.mono(), response.is_ok());
-            if host != tenant.first_host {
-                probe.record_move(&host);
+            if routes.primary != tenant.first_host {
+                probe.record_move(&routes.primary);
             }
         });
         drills.clock.sleep(PROBE_INTERVAL).await;
@@ -100,10 +104,13 @@ pub(super) fn update(probes: &watch::Sender<Vec<Probe>>, index: usize, change: i
     });
 }
 
-fn awake_host(drills: &Drills, tenant: &Tenant) -> Option<String> {
+fn awake_routes(drills: &Drills, tenant: &Tenant) -> Option<Routes> {
     drills.cache.read(|cache| {
         let (vci, store) = cache.placed(&tenant.object_ref)?;
-        (store.spec.tenant == tenant.id && !vci.object.status.is_asleep()).then(|| store.spec.cluster.clone())
+        (store.spec.tenant == tenant.id && !vci.object.status.is_asleep()).then(|| Routes {
+            primary: store.spec.cluster.clone(),
+            ..Routes::of(&vci.object.status.placement)
+        })
     })
 }
 
