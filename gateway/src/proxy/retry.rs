@@ -36,7 +36,7 @@ pub(crate) fn may_repeat(failure: Failure, safe: bool, intact: bool) -> bool {
 }
 
 /// Decides what to do after a failed attempt. `safe` means that the request is read-only, and `intact` that its body
-/// has not been read.
+/// can be sent again.
 pub(crate) fn decide(failure: Failure, safe: bool, intact: bool, attempts: u32, elapsed: Duration) -> RetryDecision {
     let within_budget = attempts < MAX_ATTEMPTS && elapsed < MAX_ELAPSED;
     match failure {

@@ -1,5 +1,4 @@
-//! Body wrappers for the proxy: a request body that can be retried while it is unread, and a response body that can be
-//! ended early.
+//! Body wrappers for the proxy: a request body that can be sent again, and a response body that can be ended early.
 
 use crate::state::StreamPermit;
 use bytes::Bytes;
@@ -11,15 +10,36 @@ use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+
+/// Maximum number of bytes of a request body that are kept for another attempt. A host's rejection takes a round trip,
+/// and the body is sent meanwhile.
+const MAX_KEPT_BYTES: usize = 64 << 10;
 
 struct SharedBody {
     body: Body,
-    consumed: bool,
+    /// A copy of everything that was read from `body`, or `None` if that cannot be repeated.
+    kept: Option<Vec<u8>>,
+    has_ended: bool,
     attempt: u32,
 }
 
-/// Request body that can be used for several attempts, as long as none has read from it.
+impl SharedBody {
+    /// Records what was read from `body`.
+    fn record(&mut self, read: Option<&Result<Frame<Bytes>, BoxError>>) {
+        let Some(read) = read else {
+            self.has_ended = true;
+            return;
+        };
+        let data = read.as_ref().ok().and_then(Frame::data_ref);
+        match (&mut self.kept, data) {
+            (Some(kept), Some(data)) if kept.len() + data.len() <= MAX_KEPT_BYTES => kept.extend_from_slice(data),
+            (kept, _) => *kept = None,
+        }
+    }
+}
+
+/// Request body that can be used for several attempts, as long as at most [`MAX_KEPT_BYTES`] were read from it.
 #[derive(Clone)]
 pub(super) struct RetryableBody(Arc<Mutex<SharedBody>>);
 
@@ -27,32 +47,37 @@ impl RetryableBody {
     pub(super) fn new(body: Body) -> Self {
         Self(Arc::new(Mutex::new(SharedBody {
             body,
-            consumed: false,
+            kept: Some(Vec::new()),
+            has_ended: false,
             attempt: 0,
         })))
     }
 
-    /// Returns the body for the next attempt. The bodies of earlier attempts fail from now on.
+    /// Returns the body for the next attempt. The bodies of earlier attempts fail from now on, and so does this one
+    /// unless the body is [intact](Self::intact).
     pub(super) fn attempt(&self) -> hanse_tunnel::Body {
         let mut slot = self.0.lock();
         slot.attempt += 1;
         let attempt = Attempt {
             slot: Arc::clone(&self.0),
             number: slot.attempt,
+            replay: slot.kept.clone().map(Bytes::from),
         };
         drop(slot);
         http_body_util::BodyExt::boxed_unsync(attempt)
     }
 
-    /// Returns true if no attempt has read from the body.
+    /// Returns true if another attempt would get the whole body.
     pub(super) fn intact(&self) -> bool {
-        !self.0.lock().consumed
+        self.0.lock().kept.is_some()
     }
 }
 
 struct Attempt {
     slot: Arc<Mutex<SharedBody>>,
     number: u32,
+    /// What earlier attempts have read and this one has yet to send, or `None` if that was not kept.
+    replay: Option<Bytes>,
 }
 
 impl http_body::Body for Attempt {
@@ -60,25 +85,38 @@ impl http_body::Body for Attempt {
     type Error = TunnelError;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, TunnelError>>> {
-        let mut slot = self.slot.lock();
-        if slot.attempt != self.number {
-            return Poll::Ready(Some(Err(TunnelError::Body(
-                "the request body was taken by a later attempt".into(),
-            ))));
+        let this = self.get_mut();
+        let mut slot = this.slot.lock();
+        let is_latest = slot.attempt == this.number;
+        let Some(replay) = this.replay.as_mut().filter(|_| is_latest) else {
+            let error = TunnelError::Body("the request body was taken by another attempt".into());
+            return Poll::Ready(Some(Err(error)));
+        };
+
+        if !replay.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(replay)))));
         }
-        // Polling an empty body does not consume anything.
-        if !slot.body.is_end_stream() {
-            slot.consumed = true;
+        if slot.has_ended {
+            return Poll::Ready(None);
         }
-        Pin::new(&mut slot.body).poll_frame(cx).map_err(TunnelError::Body)
+
+        let read = ready!(Pin::new(&mut slot.body).poll_frame(cx));
+        slot.record(read.as_ref());
+        Poll::Ready(read.map(|frame| frame.map_err(TunnelError::Body)))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.slot.lock().body.is_end_stream()
+        let slot = self.slot.lock();
+        let has_replayed = slot.attempt == self.number && self.replay.as_ref().is_some_and(Bytes::is_empty);
+        has_replayed && (slot.has_ended || slot.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.slot.lock().body.size_hint()
+        let replayed = self.replay.as_ref().map_or(0, Bytes::len) as u64;
+        let rest = self.slot.lock().body.size_hint().exact();
+        rest.map_or_else(SizeHint::default, |rest| {
+            SizeHint::with_exact(rest.saturating_add(replayed))
+        })
     }
 }
 
@@ -145,21 +183,34 @@ mod tests {
     use super::*;
     use futures::FutureExt;
     use hanse_apiserver::body;
-    use http_body_util::BodyExt;
+    use http_body_util::{BodyExt, StreamBody};
 
     #[tokio::test]
-    async fn unread_body_can_be_retried_until_it_is_consumed() {
-        let body = RetryableBody::new(body::full("hello"));
-        let first = body.attempt();
-        assert!(body.intact());
-        let second = body.attempt();
-        assert!(
-            first.collect().await.is_err(),
-            "the first attempt's body must fail after a retry"
-        );
-        assert!(body.intact());
-        assert_eq!(second.collect().await.unwrap().to_bytes(), "hello");
-        assert!(!body.intact());
+    async fn next_attempt_gets_the_whole_body_and_fails_the_previous_one() {
+        let chunks = ["one", "two"].map(|text| Ok::<_, BoxError>(Frame::data(Bytes::from(text))));
+        let body = RetryableBody::new(StreamBody::new(futures::stream::iter(chunks)).boxed_unsync());
+        let mut first = body.attempt();
+        assert_eq!(first.frame().await.unwrap().unwrap().into_data().unwrap(), "one");
+
+        for _ in 0..2 {
+            assert!(body.intact());
+            assert_eq!(body.attempt().collect().await.unwrap().to_bytes(), "onetwo");
+        }
+        assert!(first.collect().await.is_err());
+    }
+
+    #[tokio::test]
+    async fn body_that_was_not_kept_is_never_sent_in_part() {
+        for (size, is_kept) in [(MAX_KEPT_BYTES, true), (MAX_KEPT_BYTES + 1, false)] {
+            let body = RetryableBody::new(body::full(Bytes::from(vec![7; size])));
+            assert_eq!(body.attempt().collect().await.unwrap().to_bytes().len(), size);
+            assert_eq!(body.intact(), is_kept);
+
+            let second = body.attempt();
+            assert!(!http_body::Body::is_end_stream(&second));
+            let repeated = second.collect().await.ok().map(|collected| collected.to_bytes().len());
+            assert_eq!(repeated, is_kept.then_some(size));
+        }
     }
 
     #[tokio::test]

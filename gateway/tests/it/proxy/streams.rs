@@ -121,10 +121,10 @@ async fn undelivered_request_is_retried() {
         }
     });
     let admin = fixture.admin();
-    // The test agent reads the body first, so only an empty body can be retried.
-    let create = || admin.send(admin.request("POST", &format!("{DEMO}/api/v1/namespaces/a/pods"), &[], ""));
+    let create = || admin.send(admin.request("POST", &format!("{DEMO}/api/v1/namespaces/a/pods"), &[], "{}"));
     let response = create().await;
     assert_eq!((response.code.as_u16(), attempts.load(Ordering::SeqCst)), (201, 3));
+    assert_eq!(fixture.agent.last().body, "{}");
     fixture.agent.respond(|_, _| refuse(not_dialed()));
     let response = create().await;
     response.fails(503);
