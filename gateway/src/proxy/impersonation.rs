@@ -4,7 +4,9 @@
 //! caller's own. The gateway makes the same checks as kube-apiserver's impersonation filter, as one
 //! SelfSubjectAccessReview for each attribute. Results are not cached, so a revoked permission ends at once.
 
+use super::availability::{choose_host, replaced};
 use super::sign_assertion;
+use crate::sleep::TrackedRequest;
 use crate::state::GatewayState;
 use hanse_api::access::Principal;
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -25,6 +27,14 @@ const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// Timeout for all reviews of one request. The limit on impersonation headers bounds their number.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The tenant cluster that is asked.
+pub(super) struct Reviewer<'a> {
+    pub(super) tracked: Option<&'a TrackedRequest>,
+    /// The host that was found for the request.
+    pub(super) cluster: &'a str,
+    pub(super) target: &'a Target,
+}
 
 /// The `resourceAttributes` of one review.
 #[derive(Debug, Default, Serialize)]
@@ -73,38 +83,64 @@ fn required_attributes(requested: &Principal) -> Vec<Attributes<'_>> {
     all
 }
 
-/// Checks that the tenant cluster `target` allows `caller` to impersonate `requested`. Fails with 403 if it
-/// does not, and with 503 if it cannot be asked.
+/// Checks that `reviewer` allows `caller` to impersonate `requested`. Fails with 403 if it does not, and with 503 if it
+/// cannot be asked.
 pub(super) async fn review(
     state: &GatewayState,
     request_id: &str,
     caller: &Principal,
     requested: &Principal,
-    cluster: &str,
-    target: &Target,
+    reviewer: Reviewer<'_>,
+) -> ApiResult<()> {
+    let reviews = async {
+        let first = choose_host(state, reviewer.tracked, reviewer.cluster, false);
+        let result = review_at(state, request_id, caller, requested, &reviewer, &first).await;
+        if !result.as_ref().is_err_and(|status| status.code == 503) {
+            return result;
+        }
+
+        // A review changes nothing, so it may be repeated.
+        let second = choose_host(state, reviewer.tracked, &first, true);
+        if second == first {
+            return result;
+        }
+        review_at(state, request_id, caller, requested, &reviewer, &second).await
+    };
+    let result = timeout(state.deps.clock.as_ref(), REVIEW_TIMEOUT, reviews).await;
+    result.unwrap_or_else(|_| Err(unavailable()))
+}
+
+/// Makes all reviews at the API server on `host`.
+async fn review_at(
+    state: &GatewayState,
+    request_id: &str,
+    caller: &Principal,
+    requested: &Principal,
+    reviewer: &Reviewer<'_>,
+    host: &str,
 ) -> ApiResult<()> {
     let head = RequestHead {
         request_id: request_id.to_owned(),
         project: String::new(),
-        target: target.clone(),
-        assertion: sign_assertion(&state.deps, caller.clone(), cluster, target)?,
+        target: reviewer.target.clone(),
+        assertion: sign_assertion(&state.deps, caller.clone(), host, reviewer.target)?,
         method: Method::POST,
         path_and_query: PathAndQuery::from_static(REVIEWS),
         headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
         upgrade: false,
     };
 
-    let reviews = async {
-        for attributes in required_attributes(requested) {
-            let allowed = is_allowed(state, cluster, head.clone(), &attributes).await;
-            if !allowed.ok_or_else(unavailable)? {
-                return Err(forbidden(caller, &attributes));
-            }
+    for attributes in required_attributes(requested) {
+        let allowed = tokio::select! {
+            biased;
+            allowed = is_allowed(state, host, head.clone(), &attributes) => allowed,
+            () = replaced(state, reviewer.tracked, host) => None,
+        };
+        if !allowed.ok_or_else(unavailable)? {
+            return Err(forbidden(caller, &attributes));
         }
-        Ok(())
-    };
-    let result = timeout(state.deps.clock.as_ref(), REVIEW_TIMEOUT, reviews).await;
-    result.unwrap_or_else(|_| Err(unavailable()))
+    }
+    Ok(())
 }
 
 /// Sends one review. Returns `None` if the API server is unavailable.

@@ -6,6 +6,7 @@
 
 mod audit;
 mod availability;
+mod delivery;
 mod exchange;
 mod headers;
 mod impersonation;
@@ -147,9 +148,18 @@ struct UpstreamRequest {
     tracked: Option<TrackedRequest>,
     /// `None` unless the request has arrived at a host name.
     host_connection: Option<Arc<HostConnection>>,
+    /// Number of times that the request was held after an attempt.
+    holds: usize,
 }
 
 impl UpstreamRequest {
+    /// Makes the agent of `cluster` the recipient, and signs an assertion for it.
+    fn direct_to(&mut self, state: &GatewayState, cluster: String) -> ApiResult<()> {
+        self.head.assertion = sign_assertion(&state.deps, self.principal.clone(), &cluster, &self.head.target)?;
+        self.cluster = cluster;
+        Ok(())
+    }
+
     /// Directs a request that was held after an attempt to the tenant cluster's current host.
     async fn reroute(&mut self, state: &GatewayState) -> ApiResult<()> {
         let Upstream::Tenant { project, name } = &self.upstream else {
@@ -171,9 +181,7 @@ impl UpstreamRequest {
             ));
         }
 
-        self.head.assertion = sign_assertion(&state.deps, self.principal.clone(), &cluster, &self.head.target)?;
-        self.cluster = cluster;
-        Ok(())
+        self.direct_to(state, cluster)
     }
 }
 
@@ -262,7 +270,12 @@ pub(crate) async fn forward(
 
     let mut principal = authorized.upstream_identity;
     if let Some(mut requested) = authorized.needs_review {
-        let review = impersonation::review(&state, &audit.id, &principal, &requested, &cluster, &target);
+        let reviewer = impersonation::Reviewer {
+            tracked: tracked.as_ref(),
+            cluster: &cluster,
+            target: &target,
+        };
+        let review = impersonation::review(&state, &audit.id, &principal, &requested, reviewer);
         review.boxed().await?;
         record_original_user(&mut requested, &principal);
         principal = requested;
@@ -448,6 +461,7 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
         account: admitted.account,
         tracked: admitted.tracked,
         host_connection,
+        holds: 0,
     };
 
     let result = match protocol {

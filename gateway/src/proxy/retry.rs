@@ -9,12 +9,17 @@ use std::time::Duration;
 const MAX_ATTEMPTS: u32 = 3;
 /// Time after which an undelivered request is no longer retried.
 const MAX_ELAPSED: Duration = Duration::from_secs(2);
+/// Time for which a request is retried while the two hosts of a tenant cluster reject it. This server may not have
+/// applied the promotion that they already act on.
+const MAX_HANDOVER: Duration = Duration::from_secs(5);
 
 /// Failure of an attempt before a response arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// The agent never accepted the request.
     NotSent,
+    /// The agent rejected the request, and the tenant cluster has a second host that may be about to take over.
+    HandingOver,
     /// The request may have been applied.
     MaybeSent,
 }
@@ -32,7 +37,7 @@ pub(crate) enum RetryDecision {
 
 /// Returns true if a request may be sent to another host after `failure`. The arguments are those of [`decide`].
 pub(crate) fn may_repeat(failure: Failure, safe: bool, intact: bool) -> bool {
-    intact && (safe || failure == Failure::NotSent)
+    intact && (safe || failure != Failure::MaybeSent)
 }
 
 /// Decides what to do after a failed attempt. `safe` means that the request is read-only, and `intact` that its body
@@ -41,7 +46,8 @@ pub(crate) fn decide(failure: Failure, safe: bool, intact: bool, attempts: u32, 
     let within_budget = attempts < MAX_ATTEMPTS && elapsed < MAX_ELAPSED;
     match failure {
         Failure::NotSent if within_budget && intact => RetryDecision::Retry,
-        Failure::NotSent => RetryDecision::Unavailable,
+        Failure::HandingOver if elapsed < MAX_HANDOVER && intact => RetryDecision::Retry,
+        Failure::NotSent | Failure::HandingOver => RetryDecision::Unavailable,
         Failure::MaybeSent if safe && intact && attempts < 2 => RetryDecision::Retry,
         Failure::MaybeSent => RetryDecision::OutcomeUnknown,
     }
@@ -61,6 +67,7 @@ mod tests {
             (Failure::NotSent, false, true, true),
             (Failure::NotSent, false, false, false),
             (Failure::NotSent, true, true, true),
+            (Failure::HandingOver, false, true, true),
         ] {
             assert_eq!(
                 may_repeat(failure, safe, intact),
@@ -79,6 +86,16 @@ mod tests {
             (Failure::NotSent, false, true, 3, soon, RetryDecision::Unavailable),
             (Failure::NotSent, false, true, 1, late, RetryDecision::Unavailable),
             (Failure::NotSent, true, false, 1, soon, RetryDecision::Unavailable),
+            (Failure::HandingOver, false, true, 9, late, RetryDecision::Retry),
+            (Failure::HandingOver, false, false, 1, soon, RetryDecision::Unavailable),
+            (
+                Failure::HandingOver,
+                true,
+                true,
+                9,
+                MAX_HANDOVER,
+                RetryDecision::Unavailable,
+            ),
             (Failure::MaybeSent, true, true, 1, soon, RetryDecision::Retry),
             (Failure::MaybeSent, true, true, 2, soon, RetryDecision::OutcomeUnknown),
             (Failure::MaybeSent, true, false, 1, soon, RetryDecision::OutcomeUnknown),

@@ -190,7 +190,12 @@ async fn serve(
             let subject = &certificate.subject;
             let principal = match requested {
                 Some(requested) => {
-                    let review = impersonation::review(&state, &audit.id, subject, requested, &caller.cluster, &target);
+                    let reviewer = impersonation::Reviewer {
+                        tracked: Some(&tracked),
+                        cluster: &caller.cluster,
+                        target: &target,
+                    };
+                    let review = impersonation::review(&state, &audit.id, subject, requested, reviewer);
                     review.boxed().await?;
                     let mut principal = requested.clone();
                     record_original_user(&mut principal, subject);

@@ -4,12 +4,10 @@
 //! response for exactly the requested protocol.
 
 use super::UpstreamRequest;
-use super::exchange::{
-    abandoned, check_response, classify, host_changed, outcome_unknown, stream_end, timed_out, unavailable,
-};
+use super::delivery::{Outcome, resume, send, timed_out};
+use super::exchange::{check_response, stream_end};
 use super::headers::{response_headers, sandbox};
-use super::retry::{RetryDecision, decide};
-use super::stream::StreamEnd;
+use super::stream::{RetryableBody, StreamEnd};
 use super::upgrade::{Protocol, is_granted};
 use crate::state::{GatewayState, StreamPermit};
 use futures::future::BoxFuture;
@@ -17,7 +15,7 @@ use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::{self, Response};
 use hanse_base::clock::timeout;
 use hanse_base::supervisor::TaskKind;
-use hanse_tunnel::{TunnelIo, UpgradeOutcome, splice};
+use hanse_tunnel::{RequestHead, TunnelIo, UpgradeOutcome, splice};
 use http::StatusCode;
 use http::header::{self, CONNECTION, HeaderMap, HeaderName, HeaderValue, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http_body_util::{BodyExt, Limited};
@@ -45,16 +43,8 @@ pub(super) async fn serve(
     protocol: Protocol,
     client: OnUpgrade,
 ) -> ApiResult<Response> {
-    let stream_permit = state.acquire_stream_permit(&outgoing.account)?;
-    outgoing.permit = None;
-
-    let limit = state.deps.limits.proxy_head;
-    let result = tokio::select! {
-        result = timeout(state.deps.clock.as_ref(), limit, request_upgrade(&state, &outgoing)) => result,
-        () = abandoned(&state, &outgoing) => Ok(Err(host_changed(&outgoing))),
-    };
-
-    match result.unwrap_or_else(|_| Err(timed_out(&outgoing, limit)))? {
+    let (upgraded, stream_permit) = request_upgrade(&state, &mut outgoing).await?;
+    match upgraded {
         UpgradeOutcome::Switched { response, io } => {
             if !is_granted(response.status(), response.headers(), protocol) {
                 // Dropping the stream closes it, so no bytes that follow such a response are forwarded.
@@ -73,22 +63,32 @@ pub(super) async fn serve(
     }
 }
 
-/// Sends the upgrade request to the agent. Retries only if it was certainly not delivered.
-async fn request_upgrade(state: &GatewayState, outgoing: &UpstreamRequest) -> ApiResult<UpgradeOutcome> {
-    let started = state.deps.clock.mono();
-    let mut attempts = 0;
+/// Sends the upgrade request to a host. Returns its response, and the permit for the stream.
+async fn request_upgrade(
+    state: &GatewayState,
+    outgoing: &mut UpstreamRequest,
+) -> ApiResult<(UpgradeOutcome, StreamPermit)> {
+    let hub = &*state.deps.hub;
+    let limit = state.deps.limits.proxy_head;
+    let no_body = RetryableBody::new(body::empty());
     loop {
-        attempts += 1;
-        let error = match state.deps.hub.upgrade(&outgoing.cluster, outgoing.head.clone()).await {
-            Ok(upgraded) => return Ok(upgraded),
-            Err(error) => error,
-        };
-        let elapsed = state.deps.clock.mono().saturating_sub(started);
-        // An upgrade may have started a shell, so it is never safe to repeat, whatever its method.
-        match decide(classify(&error)?, false, true, attempts, elapsed) {
-            RetryDecision::Retry => {}
-            RetryDecision::Unavailable => return Err(unavailable(outgoing, &error)),
-            RetryDecision::OutcomeUnknown => return Err(outcome_unknown(outgoing)),
+        let stream_permit = state.acquire_stream_permit(&outgoing.account)?;
+        outgoing.permit = None;
+
+        let attempt = |host: String, head: RequestHead| async move { hub.upgrade(&host, head).await };
+        let sent = timeout(
+            state.deps.clock.as_ref(),
+            limit,
+            send(state, outgoing, &no_body, attempt),
+        )
+        .await;
+        match sent.unwrap_or_else(|_elapsed| Err(timed_out(outgoing, limit)))? {
+            Outcome::Served(upgraded) => return Ok((upgraded, stream_permit)),
+            Outcome::Interrupted(hold) => {
+                // The hold takes a permit of its own.
+                drop(stream_permit);
+                resume(state, outgoing, *hold).await?;
+            }
         }
     }
 }

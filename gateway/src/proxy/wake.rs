@@ -237,8 +237,8 @@ pub(super) async fn check_token(
     Ok((tracked, hold))
 }
 
-/// Returns a hold if `host` is silent or has been replaced, or if the tenant cluster is starting after a change of
-/// host. The request must have had no effect.
+/// Returns a hold if all hosts are silent, if `host` is no longer one of them, or if the tenant cluster is starting
+/// after a change of host. The request must have had no effect.
 pub(super) fn hold_for_host(state: &GatewayState, tracked: &TrackedRequest, host: &str) -> Option<Hold> {
     let tenant = &tracked.tenant;
     let current = tenant.state();

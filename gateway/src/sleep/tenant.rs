@@ -1,6 +1,7 @@
 //! What this server knows about one tenant cluster: its stored sleep state and host, and its use through this server.
 
 use hanse_api::Timestamp;
+use hanse_api::fleet::Routes;
 use hanse_api::status::Status;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::external::is_external;
@@ -40,8 +41,8 @@ pub(crate) struct SleepState {
     pub(crate) message: String,
     /// True if waiting for it is pointless, because it has failed or its host is offline.
     pub(crate) is_stuck: bool,
-    /// Connected cluster in `status.placement`. Empty if that is not set.
-    host: String,
+    /// The hosts in `status.placement`. There is no primary if that is not set.
+    pub(crate) routes: Routes,
     /// True if its host has changed, and its API server is not online on the new one yet.
     pub(crate) is_moving: bool,
     /// True if its API server is offline, because its data is missing until an administrator restores it.
@@ -78,7 +79,7 @@ impl SleepState {
             message,
             host_name: config.host_name.filter(|_| !is_external(&vci)),
             is_stuck: vci.status.phase == Phase::Failed || vci.status.reason == "AgentOffline",
-            host: vci.status.placement.cluster.clone(),
+            routes: Routes::of(&vci.status.placement),
             is_moving: is_moving(&vci),
             waits_for_restore: !vci.status.online && !vci.status.store.restore_command.is_empty(),
             nodes_warning: vci.status.nodes.and_then(hanse_api::tenants::NodeKind::warning),
@@ -101,7 +102,8 @@ impl SleepState {
 
     /// Returns its host, or `located` if the status names none.
     pub(crate) fn host_or<'a>(&'a self, located: &'a str) -> &'a str {
-        if self.host.is_empty() { located } else { &self.host }
+        let primary = self.routes.primary.as_str();
+        if primary.is_empty() { located } else { primary }
     }
 
     /// Returns true if it was read from a regional registry, which changes its host without the management group.
@@ -109,9 +111,9 @@ impl SleepState {
         self.group.is_some()
     }
 
-    /// Returns true if its host is known, and is not `cluster`.
+    /// Returns true if its hosts are known, and `cluster` is not one of them.
     pub(crate) fn has_left(&self, cluster: &str) -> bool {
-        !self.host.is_empty() && self.host != cluster
+        !self.routes.primary.is_empty() && !self.routes.lists(cluster)
     }
 }
 
@@ -293,7 +295,7 @@ impl TrackedRequest {
         }
     }
 
-    /// Completes when the tenant cluster is no longer hosted by `cluster`.
+    /// Completes when `cluster` is neither the tenant cluster's host, nor its standby or leaving host.
     pub(crate) async fn moved_from(&self, cluster: &str) {
         self.tenant.wait_for(|state| state.has_left(cluster)).await;
     }

@@ -4,6 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod host_names;
 pub(crate) mod revocation;
 pub(crate) mod smuggling;
+mod standby;
 pub(crate) mod streams;
 pub(crate) mod tenant_authority;
 pub(crate) mod tenant_impersonation;
