@@ -77,7 +77,13 @@ fn settings_of(definition: &Definition) -> SettingsMap {
         let written = definition.instance_template.spec.get(name)?;
         Some((name.to_owned(), settings::read(name, written).ok()?))
     };
-    settings::NAMES.into_iter().filter_map(typed).collect()
+    let mut defined: SettingsMap = settings::NAMES.into_iter().filter_map(typed).collect();
+
+    // An own setting would override a part of the policy that the definition has chosen.
+    if defined.contains_key("placementPolicy") {
+        defined.entry("standby".to_owned()).or_insert(Value::Null);
+    }
+    defined
 }
 
 /// Returns true if a definition sets no label, annotation or setting.
@@ -186,6 +192,24 @@ mod tests {
         let mut requested = instance("k", "eu");
         assert_eq!(merge(&instance("k", ""), &mut requested, change), ["spec.region"]);
         assert_eq!(requested.spec.settings.simulated_nodes, Some(2));
+    }
+
+    #[test]
+    fn definition_that_chooses_the_policy_also_owns_the_standby() {
+        for (key, expected) in [("placementPolicy", vec!["spec.standby"]), ("region", vec![])] {
+            let mut defined = Definition::default();
+            defined.instance_template.spec = [(key.into(), "eu".into())].into();
+            let change = DefinitionChange {
+                old: Definition::empty(),
+                new: &defined,
+                reset: false,
+            };
+
+            let mut requested = VirtualClusterInstance::default();
+            requested.spec.settings.standby = Some(true);
+            let overridden = merge(&VirtualClusterInstance::default(), &mut requested, change);
+            assert_eq!(overridden, expected, "{key}");
+        }
     }
 
     #[test]
