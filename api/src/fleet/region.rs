@@ -81,7 +81,7 @@ pub struct DrainPlan {
     pub leaders: Vec<String>,
     /// Coordinator leases that the region's servers hold.
     pub leases: Vec<String>,
-    /// Tenant clusters that the region hosts.
+    /// Tenant clusters that the region hosts, or whose standby it runs.
     pub tenants: Vec<PlannedMove>,
 }
 
@@ -104,6 +104,10 @@ pub struct PlannedMove {
     /// True if it is asleep, so that it is only reassigned.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub asleep: bool,
+    /// True if `from` is only its standby, or its previous host that is finishing requests. That always leaves the
+    /// region, and `to` is empty.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
 }
 
 /// What a server knows about its own region, even without the management quorum. It is the response of `GET /region`.

@@ -24,11 +24,12 @@ const TOKEN_PREFIX: &str = "hanse-external.";
 /// Version in the inline definition. The `vcluster` CLI sends its own, whatever is installed.
 const CHART_VERSION: &str = "/helmRelease/chart/version";
 /// Settings that only a control plane of Hanse can honour.
-const MANAGED_SETTINGS: [&str; 4] = [
+const MANAGED_SETTINGS: [&str; 5] = [
     "chartVersion",
     "kubernetesVersion",
     "simulatedGpusPerNode",
     "simulatedNodes",
+    "standby",
 ];
 const NOT_MANAGED: &str = "Hanse does not configure, upgrade or stop an external tenant cluster; use the tool that \
      installed it";

@@ -53,7 +53,7 @@ pub struct HostSurvey {
     pub cluster: Cluster,
     /// True if no agent may connect for it.
     pub is_revoked: bool,
-    /// True if tenant clusters or spaces are placed on it.
+    /// True if tenant clusters, standbys or spaces are placed on it.
     pub is_in_use: bool,
 }
 

@@ -8,6 +8,7 @@ mod host_loss;
 pub(crate) mod placement;
 pub(crate) mod revocations;
 pub(crate) mod server_watches;
+mod standbys;
 pub(crate) mod store_groups;
 pub(crate) mod survival;
 pub(crate) mod tcp_tunnel;

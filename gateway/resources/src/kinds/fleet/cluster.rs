@@ -114,6 +114,8 @@ impl TypedKind for Clusters {
             .ensure_unused(&VIRTUAL_CLUSTER_INSTANCES, &prefix, hosted)
             .await?;
 
+        super::placement::standby::ensure_none_on(&backend.objects, name).await?;
+
         let prefix = format!("cluster {name:?} still hosts spaces");
         backend.ensure_unused(&SPACE_INSTANCES, &prefix, hosted).await?;
 

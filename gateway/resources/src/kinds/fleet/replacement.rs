@@ -1,6 +1,6 @@
 //! The `replaceplan` subresource of a region. It changes nothing: the caller takes each step with an ordinary request.
 
-use super::placement::host_of;
+use super::placement::{host_of, second_host_of};
 use super::residency::bound_projects;
 use crate::context::Context;
 use crate::request::SpecialRequest;
@@ -99,6 +99,7 @@ async fn survey_hosts(context: &Context, region: &str) -> ApiResult<Vec<HostSurv
     for kind in [&VIRTUAL_CLUSTER_INSTANCES, &SPACE_INSTANCES] {
         let keep_none = |instance: &Value| {
             in_use.insert(host_of(instance).to_owned());
+            in_use.extend(second_host_of(instance).map(str::to_owned));
             false
         };
         context

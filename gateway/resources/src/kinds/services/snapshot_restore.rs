@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 
 const TENANTS: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
 /// Fields of `spec` that a clone gets from its source.
-const CLONED_FIELDS: [&str; 12] = [
+const CLONED_FIELDS: [&str; 13] = [
     "chartVersion",
     "maintenanceWindow",
     "parameters",
@@ -37,6 +37,7 @@ const CLONED_FIELDS: [&str; 12] = [
     "region",
     "simulatedGpusPerNode",
     "simulatedNodes",
+    "standby",
     "storeBytes",
     "storeKeys",
     "storeWritesPerSecond",

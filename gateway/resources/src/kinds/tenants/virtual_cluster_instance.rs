@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::kinds::access::grants::{TAKE_OVER_GRANTS, admit_grants, prepare_owner, suspension_warning};
 use crate::kinds::access::project::require_active_project;
 use crate::kinds::deletion_protection::check_tenant_protection;
-use crate::kinds::fleet::placement::{stores, survival};
+use crate::kinds::fleet::placement::{standby, stores, survival};
 use async_trait::async_trait;
 use hanse_api::access::holders::CredentialsChange;
 use hanse_api::access::{Action, Owner, Principal, Target, decide};
@@ -188,6 +188,7 @@ impl TypedKind for VirtualClusterInstances {
         super::helm::admit_release(authz.backend, old, new).await?;
         crate::kinds::fleet::placement::policy::admit_tenant(authz.backend, &change).await?;
         Box::pin(stores::admit_tenant(authz.backend, &change)).await?;
+        Box::pin(standby::admit_tenant(authz.context, &change)).await?;
         crate::kinds::access::project::argocd::admit_tenant(authz, &change).await?;
         crate::kinds::access::project::quotas::admit_owner(authz, &change).await?;
         admit_grants(authz, &VIRTUAL_CLUSTER_INSTANCES, written).await

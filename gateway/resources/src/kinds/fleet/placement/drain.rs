@@ -5,12 +5,12 @@ use super::survival::{self, Proposal};
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::Project;
-use hanse_api::fleet::placement::{HAS_VOLUMES, PlacementRequest, choose};
-use hanse_api::fleet::placement_status::DRAIN_UNDONE;
+use hanse_api::fleet::placement::{HAS_VOLUMES, PlacementRequest, check_target, choose};
+use hanse_api::fleet::placement_status::STANDBY_FAILED;
 use hanse_api::fleet::quorum::check_region_loss;
 use hanse_api::fleet::region::{DrainPlan, PlannedMove};
 use hanse_api::fleet::store_group::{BUILT_IN_ID, BUILT_IN_NAME};
-use hanse_api::fleet::{Drill, Region, RegionLease, Server, StoreGroup, TenantStore};
+use hanse_api::fleet::{Drill, Region, RegionLease, Routes, Server, StoreGroup, TenantStore};
 use hanse_api::kinds::REGIONS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -31,8 +31,8 @@ pub(crate) const DRAIN_PLAN: Subresource = Subresource {
     name: "drainplan",
     kind: "DrainPlan",
     verbs: &["get"],
-    description: "The Raft leaders, coordinator leases and tenant clusters in the region, and where a drain would move \
-         them. A drain is complete when it lists none. For administrators.",
+    description: "The Raft leaders, coordinator leases, tenant clusters and standbys in the region, and where a drain \
+         would move them. A drain is complete when it lists none. For administrators.",
 };
 /// Suffix of the objects that renew a lease. They are stored with the leases.
 const RENEWAL_SUFFIX: &str = ".renewal";
@@ -142,7 +142,8 @@ fn leaders(servers: &[Server], others: &[hanse_state::objects::Stored<StoreGroup
         .collect()
 }
 
-/// Plans a move for each tenant cluster in `region`. Each move uses up capacity for the later ones.
+/// Plans a move for each tenant cluster in `region`, and lists those that have only their second host there. Each move
+/// uses up capacity for the later ones.
 async fn plan_tenants(objects: &Objects, region: &str) -> ApiResult<Vec<PlannedMove>> {
     let is_live = |tenant: &VirtualClusterInstance| tenant.metadata.deletion_timestamp.is_none();
     let mut tenants = objects.api().select(is_live).await?;
@@ -154,6 +155,9 @@ async fn plan_tenants(objects: &Objects, region: &str) -> ApiResult<Vec<PlannedM
     let mut inventory = Inventory::read(objects).await?;
     for tenant in &tenants {
         inventory.add(host(tenant), tenant);
+        if let Some(second) = second_host(tenant) {
+            inventory.add(&second, tenant);
+        }
     }
 
     let projects: BTreeMap<&str, &Project> = projects.iter().map(|p| (p.name(), &p.object)).collect();
@@ -165,8 +169,7 @@ async fn plan_tenants(objects: &Objects, region: &str) -> ApiResult<Vec<PlannedM
         .filter(|cluster| cluster.spec.region == region);
     let hosts: BTreeSet<String> = hosts.map(|cluster| cluster.metadata.name.clone()).collect();
     tenants.retain(|tenant| {
-        let is_here = hosts.contains(host(tenant)) && placed.contains(&(tenant.namespace(), tenant.name()));
-        is_here && !hanse_api::tenants::external::is_external(tenant)
+        placed.contains(&(tenant.namespace(), tenant.name())) && !hanse_api::tenants::external::is_external(tenant)
     });
 
     let mut moves = Vec::new();
@@ -179,9 +182,22 @@ async fn plan_tenants(objects: &Objects, region: &str) -> ApiResult<Vec<PlannedM
             asleep: tenant.status.is_asleep(),
             ..PlannedMove::default()
         };
+
+        let second = second_host(tenant);
+        if !hosts.contains(host(tenant)) {
+            if let Some(second) = second.filter(|second| hosts.contains(second)) {
+                planned.from = second;
+                planned.standby = true;
+                moves.push(planned);
+            }
+            continue;
+        }
+
         match destination(&inventory, projects.get(project).copied(), tenant, region) {
             Ok(cluster) => {
-                inventory.add(&cluster, tenant);
+                if second.as_ref() != Some(&cluster) {
+                    inventory.add(&cluster, tenant);
+                }
                 planned.to = cluster;
             }
             Err(reason) => planned.blocked = reason,
@@ -189,6 +205,11 @@ async fn plan_tenants(objects: &Objects, region: &str) -> ApiResult<Vec<PlannedM
         moves.push(planned);
     }
     Ok(moves)
+}
+
+/// Returns the standby or the leaving host of `tenant`.
+fn second_host(tenant: &VirtualClusterInstance) -> Option<String> {
+    Routes::of(&tenant.status.placement).second
 }
 
 /// Returns the connected cluster outside `region` that would take `tenant`, or the reason why none would.
@@ -202,13 +223,19 @@ fn destination(
     // Only the controller reads the workloads, so this is known once the drain has begun.
     if let Some(refusal) =
         tenant.status.conditions.iter().find(|c| {
-            c.kind == "Relocated" && [HAS_VOLUMES, WORK_IN_PROGRESS, DRAIN_UNDONE].contains(&c.reason.as_str())
+            c.kind == "Relocated" && [HAS_VOLUMES, WORK_IN_PROGRESS, STANDBY_FAILED].contains(&c.reason.as_str())
         })
     {
         return Err(refusal.message.clone());
     }
     let mut candidates = inventory.candidates(project, tenant).map_err(|error| error.0)?;
     candidates.retain(|candidate| candidate.region != region);
+
+    if let Some(standby) = &tenant.status.placement.standby
+        && check_target(&standby.cluster, &candidates).is_ok()
+    {
+        return Ok(standby.cluster.clone());
+    }
     match choose(&PlacementRequest::default(), &candidates) {
         Ok(chosen) => Ok(chosen.cluster.clone()),
         Err(_) if tenant.status.store.region == region => {

@@ -83,6 +83,13 @@ impl Inventory {
         Ok(inventory)
     }
 
+    /// Sets the slots that are used on each connected cluster.
+    pub(super) fn set_slots(&mut self, used: BTreeMap<String, usize>) {
+        for (cluster, slots) in used {
+            self.loads.insert(cluster, Load { all: slots, slots });
+        }
+    }
+
     /// Counts `tenant` against the capacity of `cluster`.
     pub(super) fn add(&mut self, cluster: &str, tenant: &VirtualClusterInstance) {
         let load = self.loads.entry(cluster.to_owned()).or_default();
@@ -135,7 +142,8 @@ impl Inventory {
         }
     }
 
-    fn rules_of(&self, project: &Project, tenant: &VirtualClusterInstance) -> Result<Rules, PlacementError> {
+    /// Returns the confined rules of `tenant`, or the reason why its policies are unusable.
+    pub(super) fn rules_of(&self, project: &Project, tenant: &VirtualClusterInstance) -> Result<Rules, PlacementError> {
         Ok(rules(&self.policies, &project.spec, &tenant.spec.settings)?.confined(project, tenant))
     }
 
@@ -148,15 +156,29 @@ impl Inventory {
         Ok(self.candidates_under(&self.rules_of(project, tenant)?, project, tenant))
     }
 
-    fn candidates_under(&self, rules: &Rules, project: &Project, tenant: &VirtualClusterInstance) -> Vec<Candidate> {
+    /// Describes every connected cluster as a host for `tenant` if it had `rules`.
+    pub(super) fn candidates_under(
+        &self,
+        rules: &Rules,
+        project: &Project,
+        tenant: &VirtualClusterInstance,
+    ) -> Vec<Candidate> {
         let config = TenantConfig::of(tenant);
         let version = required_version(tenant, config.requested_version(tenant));
         let is_simulated = tenant.status.nodes.is_some_and(NodeKind::has_simulated);
+        let standby = tenant.status.placement.standby.as_ref();
 
         let candidate = |cluster: &Stored<Cluster>| {
             let load = self.loads.get(&cluster.metadata.name).copied().unwrap_or_default();
             let runtime = placement::runtime_on(cluster, tenant, &config);
             let slots = config.slots(tenant, runtime);
+
+            let mut used = if slots == 0 { load.all } else { load.slots };
+            if standby.is_some_and(|standby| standby.cluster == cluster.metadata.name) {
+                // Its standby already has the slots that it needs there.
+                used = used.saturating_sub(slots);
+            }
+
             let facts = HostFacts {
                 draining: self.drained_regions.contains(&cluster.spec.region),
                 revoked: self.revoked_clusters.contains(&cluster.metadata.name),
@@ -167,7 +189,7 @@ impl Inventory {
                 runtime,
                 replicas: config.size.replicas,
                 slots,
-                tenants: if slots == 0 { load.all } else { load.slots },
+                tenants: used,
                 capacity: capacity(cluster),
             };
             Candidate::new(cluster, project, rules, facts)

@@ -34,11 +34,11 @@ pub(crate) const MOVE: Subresource = Subresource {
     verbs: &["create"],
     description: "Moves the control plane to the connected cluster in `cluster`, and returns the current host in \
          `from`. A request that sets `from` fails unless that is the current host. It requires `update` on this \
-         tenant cluster. `status.placement` shows the progress. If the move loses volumes or running work, \
-         `confirmLoss` must have the code from the refusal. For a tenant cluster that cannot be placed, it replaces \
-         the requested cluster and region, and `from` is empty. With `storeGroup` or `abort` instead of `cluster`, \
-         it begins or aborts a move of the data, whose progress is in `status.store`. One that lowers what the tenant \
-         cluster survives also needs `confirmLoss`.",
+         tenant cluster. `status.placement` shows the progress. A request for the current host cancels a pending move \
+         or failback. If the move loses volumes or running work, `confirmLoss` must have the code from the refusal. \
+         For a tenant cluster that cannot be placed, it replaces the requested cluster and region, and `from` is \
+         empty. With `storeGroup` or `abort` instead of `cluster`, it begins or aborts a move of the data, whose \
+         progress is in `status.store`. One that lowers what the tenant cluster survives also needs `confirmLoss`.",
 };
 /// Number of moves within [`MOVE_WINDOW`] after which only administrators may ask for another. Each move starts a
 /// control plane, which is expensive for the host.
@@ -81,8 +81,11 @@ async fn request_move(
     let has_host = store.is_some_and(|store| !store.spec.cluster.is_empty());
     check_state(&tenant.object, has_host, sent)?;
 
-    if has_host && cluster == host(&tenant) && !tenant.status.placement.displaced_from.is_empty() {
-        // This only cancels the failback. The request makes the audit log show a move, and the controller removes it.
+    let placement = &tenant.status.placement;
+    let is_about_to_leave = !placement.requested_cluster.is_empty() || !placement.displaced_from.is_empty();
+    if has_host && cluster == host(&tenant) && is_about_to_leave {
+        // This only cancels the move or the failback. The request makes the audit log show a move, and the controller
+        // removes it.
         let request = TenantRequest::Move {
             cluster: cluster.clone(),
             confirmed_loss: String::new(),
@@ -196,8 +199,11 @@ fn check_state(tenant: &VirtualClusterInstance, has_host: bool, sent: &MoveReque
         format!("may have volumes on its previous host: {}", tenant.status.message)
     } else if !sent.from.is_empty() && sent.from != host(tenant) {
         format!("is on cluster {:?}; correct or omit `from`", host(tenant))
-    } else if !requested.is_empty() && *requested != sent.cluster {
-        format!("is about to move to cluster {requested:?}; wait until that move is made")
+    } else if !requested.is_empty() && *requested != sent.cluster && sent.cluster != host(tenant) {
+        format!(
+            "is about to move to cluster {requested:?}; wait until that move is made, or cancel it with a move to {:?}",
+            host(tenant)
+        )
     } else {
         return Ok(());
     };

@@ -3,7 +3,7 @@
 use super::inventory::rules;
 use super::survival::{self, Proposal};
 use crate::admission::{AnyObject, AuthzContext, Change, TypedKind, find, is_stand_in};
-use crate::columns::{Column, column};
+use crate::columns::{Column, cell, column};
 use crate::kinds::fleet::residency;
 use async_trait::async_trait;
 use hanse_api::access::Project;
@@ -56,6 +56,9 @@ impl TypedKind for PlacementPolicies {
             "Time for which a host must be unreachable before a failover",
             failover_cell,
         ),
+        column("Standby", "Whether each tenant cluster gets a standby", |policy| {
+            cell(policy.spec.standby)
+        }),
     ];
 
     fn validate(_old: Option<&PlacementPolicy>, new: &PlacementPolicy) -> Vec<Cause> {

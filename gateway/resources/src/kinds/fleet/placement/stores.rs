@@ -22,7 +22,7 @@ use hanse_state::objects::{ObjectError, Objects};
 const SPACE_FACTOR: u64 = 2;
 
 /// Returns the groups that `project` may use, including those that are still being created.
-async fn allowed_groups(objects: &Objects, project: &Project) -> Result<Vec<StoreGroup>, ObjectError> {
+pub(super) async fn allowed_groups(objects: &Objects, project: &Project) -> Result<Vec<StoreGroup>, ObjectError> {
     let servers = objects.api::<Server>().select(|_| true).await?;
     let region_of = |name: &str| {
         servers
