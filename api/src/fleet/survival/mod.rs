@@ -223,8 +223,10 @@ fn replacement_bound(fleet: &Fleet, status: &VciStatus, suitable: &[&Host]) -> B
     };
 
     let registry = status.store.autonomous.then_some(store_region);
+    let standby = status.placement.standby.as_ref().filter(|standby| standby.ready);
+    let standby = standby.map(|standby| standby.cluster.as_str());
     let is_own = |host: &Host| host.name == own.name;
-    if let Some(reason) = obstacle(fleet, suitable, registry, &is_own, "no other host") {
+    if let Some(reason) = obstacle(fleet, suitable, registry, standby, &is_own, "no other host") {
         return Bound::new(SurvivalLevel::Nothing, reason);
     }
     if own.region.is_empty() {
@@ -236,6 +238,7 @@ fn replacement_bound(fleet: &Fleet, status: &VciStatus, suitable: &[&Host]) -> B
         fleet,
         suitable,
         registry,
+        standby,
         &may_share_region,
         "no host in another region",
     );
@@ -243,11 +246,13 @@ fn replacement_bound(fleet: &Fleet, status: &VciStatus, suitable: &[&Host]) -> B
 }
 
 /// Returns what could prevent a failover once the hosts that `is_lost` accepts are gone. `registry` is the region that
-/// decides about it, unless the management group does. `no_host` is the subject of the reason.
+/// decides about it, unless the management group does. `standby` is the host of the ready standby. `no_host` is the
+/// subject of the reason.
 fn obstacle(
     fleet: &Fleet,
     suitable: &[&Host],
     registry: Option<&str>,
+    standby: Option<&str>,
     is_lost: &dyn Fn(&Host) -> bool,
     no_host: &str,
 ) -> Option<String> {
@@ -265,6 +270,11 @@ fn obstacle(
     let gone = || watched().filter(|host| is_gone(host));
     if is_failover_suspended(gone().count(), watched().count(), registry.is_some()) {
         return Some("most hosts could be lost together with its own, and then nothing fails over".to_owned());
+    }
+
+    // A standby already has its slots.
+    if spares.iter().any(|host| Some(host.name.as_str()) == standby) {
+        return None;
     }
 
     // All the other displaced tenant clusters may get their slots first.

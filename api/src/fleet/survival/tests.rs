@@ -132,6 +132,21 @@ fn other_hosts_must_have_capacity_for_all_that_are_displaced() {
 }
 
 #[test]
+fn ready_standby_needs_no_free_capacity() {
+    let mut fleet = fleet(THREE, THREE, THREE);
+    fleet.hosts[0].load = 19;
+    for (is_ready, hosts, level, reason) in [
+        (true, THREE, Region, ""),
+        (false, THREE, Nothing, "capacity"),
+        (true, "eu1 ap1", Nothing, "capacity"),
+    ] {
+        let placement = json!({ "cluster": "eu1", "standby": { "cluster": "us1", "ready": is_ready } });
+        let tenant = tenant(&json!({ "placement": placement }));
+        check(&assess(&fleet, &tenant, &to(hosts)), level, reason);
+    }
+}
+
+#[test]
 fn host_without_a_region_may_be_in_any() {
     for index in [0, 1] {
         let mut fleet = fleet(THREE, THREE, "eu1 us1");
