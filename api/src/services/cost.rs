@@ -117,7 +117,7 @@ pub struct CostItem {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum MeteredResource {
-    /// Control planes, in seconds.
+    /// Control planes, in seconds. A standby counts as another one.
     ControlPlane,
     /// Nodes, in seconds.
     Node,

@@ -51,6 +51,8 @@ pub(crate) struct Tenant {
     pub(crate) activity: Activity,
     /// True if it pays for whole nodes, so that its requests have no price.
     pub(crate) has_private_nodes: bool,
+    /// True if it pays for a second control plane.
+    pub(crate) has_standby: bool,
     /// True if it has no control plane.
     pub(crate) is_space: bool,
     /// True if `requests` come from its status, and not from its key space.
@@ -125,8 +127,13 @@ impl State {
                 if gpus > 0 {
                     SHARED_MODEL.clone_into(&mut labels.gpu_model);
                 }
-                // A space has no control plane.
-                let control_planes = if tenant.is_space { 0 } else { 1 };
+                let control_planes = if tenant.is_space {
+                    0
+                } else if tenant.has_standby {
+                    2
+                } else {
+                    1
+                };
                 vec![
                     rate(
                         MeteredResource::ControlPlane,

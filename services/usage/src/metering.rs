@@ -196,6 +196,12 @@ impl Metering {
         let tenant = Tenant {
             activity,
             has_private_nodes: !is_space && observe::has_private_nodes(vci),
+            // A sleep also saves the standby that it dismisses.
+            has_standby: if activity == Activity::Awake {
+                vci.status.placement.standby.is_some()
+            } else {
+                before.has_standby
+            },
             is_space,
             is_sampled_by_host: is_space || reported.is_some(),
             // The last sample before a sleep estimates its savings.

@@ -66,6 +66,26 @@ async fn everything_that_happens_without_a_coordinator_is_billed_at_its_time() {
 }
 
 #[tokio::test]
+async fn standby_is_billed_as_a_second_control_plane_and_saved_by_sleep() {
+    let world = World::new().await;
+    let mut dev = tenant("dev", START);
+    world.set(TENANTS, "dev", &dev).await;
+
+    world.go_to(HOUR).await;
+    dev["status"]["placement"] = json!({ "standby": { "cluster": "us" } });
+    world.set(TENANTS, "dev", &dev).await;
+
+    world.go_to(2 * HOUR).await;
+    dev["status"]["placement"] = json!({});
+    dev["status"]["sleep"] = json!({ "sleepingSince": timestamp(START + 2 * HOUR) });
+    world.set(TENANTS, "dev", &dev).await;
+
+    let total = world.bill(3 * HOUR).await.total;
+    assert_eq!(quantity(&total, ControlPlane), 3 * 3600);
+    assert_eq!((total.cost_micros, total.savings_micros), (300_000, 200_000));
+}
+
+#[tokio::test]
 async fn pods_on_shared_nodes_are_billed_until_their_host_has_stopped_them() {
     for (kind, control_plane) in [(TENANTS, 300), (SPACE_INSTANCES, 0)] {
         let world = World::new().await;
