@@ -182,7 +182,10 @@ pub(crate) fn state(
 
     let own = ServerCount::of(servers, |server| server.spec.region == region.name());
     let voters = ServerCount::of(servers, |server| server.status.role == MemberRole::Voter);
-    let has_tenants = tenants.iter().any(|vci| tenant::region(vci) == region.name());
+    let has_tenants = tenants.iter().any(|vci| {
+        let standby = vci.status.placement.standby.as_ref();
+        tenant::region(vci) == region.name() || standby.is_some_and(|standby| standby.region == region.name())
+    });
 
     let state = if own.total > 0 && own.online == 0 {
         "Offline"
@@ -316,7 +319,7 @@ async fn observe(management: &ManagementClient, region: &str) -> Result<Progress
 
 /// Returns true if a drain has moved the tenant cluster out of `region`, and it is not ready on its new host yet.
 fn is_starting_elsewhere(vci: &VirtualClusterInstance, region: &str) -> bool {
-    // If it does not start, failovers follow, and the last of them may bring it back.
+    // If it does not start, failovers follow.
     let changes = vci.status.placement.history.iter().rev();
     let mut open = changes.take_while(|change| !change.asleep && change.ready_at.is_none());
     let was_drained = open.any(|change| change.reason == HostChangeReason::Drain && change.from_region == region);
@@ -388,8 +391,9 @@ fn table(plan: &DrainPlan) -> Table {
             reason => format!("blocked: {reason}"),
         };
         let name = format!("{}/{}", tenant.project, tenant.name);
+        let kind = if tenant.standby { "Standby" } else { "Tenant" };
         table.row(vec![
-            "Tenant".to_owned(),
+            kind.to_owned(),
             name,
             tenant.from.clone(),
             tenant.to.clone(),
@@ -433,6 +437,19 @@ mod tests {
             let tenants = [decoded(json!({"status": {"placement": {"region": location}}}))];
             assert_eq!(state(&region, &[], &tenants, Timestamp::from_millis(0)), expected);
         }
+    }
+
+    #[test]
+    fn drain_waits_for_a_standby() {
+        let region = decoded(json!({"metadata": {"name": "eu"}, "spec": {"drain": true}}));
+        let placement = json!({"region": "us", "standby": {"cluster": "eu", "region": "eu"}});
+        let tenants = [decoded(json!({"status": {"placement": placement}}))];
+        assert_eq!(state(&region, &[], &tenants, Timestamp::from_millis(0)), "Draining");
+
+        let plan: DrainPlan =
+            decoded(json!({"tenants": [{"project": "p", "name": "a", "from": "eu", "standby": true}]}));
+        assert_eq!(movable(&plan), ["p/a"]);
+        assert!(table(&plan).render(Painter::new(false)).contains("Standby   p/a"));
     }
 
     #[test]

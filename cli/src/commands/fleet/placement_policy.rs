@@ -54,7 +54,7 @@ pub(crate) struct CreateArgs {
     /// Comma-separated regions to try first, in this order
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     preferred_regions: Vec<String>,
-    /// Restart a tenant cluster elsewhere if its host is unreachable; --failover=false turns that off [default: true]
+    /// Give a tenant cluster another host if its own is unreachable; --failover=false turns that off [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     failover: Option<bool>,
     /// Time for which the host must be unreachable first, from 3s to 24h [default: 10s; 60s for a vCluster]
@@ -66,6 +66,9 @@ pub(crate) struct CreateArgs {
     /// Time for which the region must be healthy first, from 3s to 24h [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     failback_after: Option<Duration>,
+    /// Give each tenant cluster a standby API server, unless it has its own setting [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    standby: Option<bool>,
     /// Let a failover or a drain move a vCluster that has volume claims, which deletes its volumes [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     discard_volumes: Option<bool>,
@@ -137,6 +140,7 @@ pub(crate) async fn placement_policy(app: &App, command: &PlacementPolicyCommand
             let spec = PlacementPolicySpec {
                 allowed_regions: args.allowed_regions.clone(),
                 preferred_regions: args.preferred_regions.clone(),
+                standby: args.standby,
                 discard_volumes: args.discard_volumes,
                 backing_store: args.backing_store,
                 failback: FailbackPolicy {
@@ -169,14 +173,10 @@ fn table(policies: &[Served<PlacementPolicy>]) -> Table {
         "AFTER",
         "STORE",
         "FAILBACK",
+        "STANDBY",
     ]);
     for policy in policies {
         let spec = &policy.spec;
-        let failover = match spec.failover.enabled {
-            Some(true) => "yes",
-            Some(false) => "no",
-            None => "",
-        };
         let failover_after = spec.failover.after_seconds.map(|seconds| format!("{seconds} s"));
         let failback = match (spec.failback.enabled, spec.failback.after_seconds) {
             (Some(false), _) => "no".to_owned(),
@@ -189,13 +189,23 @@ fn table(policies: &[Served<PlacementPolicy>]) -> Table {
             policy.metadata.name.clone(),
             spec.allowed_regions.join(","),
             spec.preferred_regions.join(","),
-            failover.to_owned(),
+            switch_cell(spec.failover.enabled),
             failover_after.unwrap_or_default(),
             spec.backing_store.map(|store| format!("{store:?}")).unwrap_or_default(),
             failback,
+            switch_cell(spec.standby),
         ]);
     }
     table
+}
+
+fn switch_cell(switch: Option<bool>) -> String {
+    let text = match switch {
+        Some(true) => "yes",
+        Some(false) => "no",
+        None => "",
+    };
+    text.to_owned()
 }
 
 #[cfg(test)]

@@ -40,6 +40,7 @@ const KINDS: [(KindName, &str); 5] = [
         VIRTUAL_CLUSTER_INSTANCES,
         "status.placement.cluster status.placement.region status.placement.epoch status.placement.history.to \
          status.placement.history.epoch status.placement.history.readyAt status.store.group \
+         status.placement.standby.cluster status.placement.standby.ready status.placement.leavingCluster \
          status.store.migration.target status.store.migration.phase",
     ),
     (NODE_CLAIMS, ""),

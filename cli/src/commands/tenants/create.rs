@@ -2,6 +2,7 @@
 
 use super::definition::{DefinitionArgs, explain_refusal};
 use super::deletion::DeletionArgs;
+use super::standby::{self, StandbyArgs};
 use super::{hosts, survival, template_apps};
 use crate::app::App;
 use crate::client::ManagementClient;
@@ -36,6 +37,8 @@ pub(crate) struct CreateArgs {
     pub(crate) cluster: Option<String>,
     #[command(flatten)]
     pub(crate) placement: PlacementPolicyArgs,
+    #[command(flatten)]
+    standby: StandbyArgs,
     /// Keep its objects in all regions, so that it can survive the loss of one, or only in its own, where writes are
     /// faster [default: multi-region]
     #[arg(long, value_name = "CLASS", value_parser = store_class_parser())]
@@ -102,6 +105,7 @@ pub(crate) struct NewTenant {
     pub(crate) region: Option<String>,
     pub(crate) cluster: Option<String>,
     pub(crate) placement: PlacementPolicyArgs,
+    pub(crate) standby: StandbyArgs,
     pub(crate) store: Option<StoreClass>,
     pub(crate) store_group: Option<String>,
     pub(crate) kubernetes: Option<String>,
@@ -120,6 +124,7 @@ pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
         region: args.region,
         cluster: args.cluster,
         placement: args.placement,
+        standby: args.standby,
         store: args.store,
         store_group: args.store_group,
         kubernetes: args.kubernetes,
@@ -143,6 +148,7 @@ pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
     let NewTenant { name, project, .. } = &new_tenant;
     let mut warnings = instance.wait_applied(&mut step, args.timeout.timeout).await?;
     warnings.extend(template_apps::wait(&management, project, name, &mut step, args.timeout.timeout).await?);
+    warnings.extend(standby::wait(instance, &mut step, args.timeout.timeout).await?);
     step.done("ready");
 
     for warning in &warnings {
@@ -176,6 +182,7 @@ pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &
 
     let mut body = body(new_tenant);
     new_tenant.placement.apply(&mut body.spec.settings.placement_policy);
+    new_tenant.standby.apply(&mut body.spec.settings);
     new_tenant.deletion.apply(&mut body.metadata);
     new_tenant
         .definition

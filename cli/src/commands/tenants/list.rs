@@ -1,6 +1,6 @@
 //! `hanse list` and `hanse get`.
 
-use super::survival;
+use super::{standby, survival};
 use crate::app::App;
 use crate::client::watch::Changes;
 use crate::client::{Api, Served};
@@ -153,7 +153,15 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
         "NAME", "PROJECT", "CLUSTER", "PHASE", "VERSION", "NODES", "OWNER", "AGE",
     ];
     if wide {
-        headers.extend(["RUNTIME", "TEMPLATE", "STORE", "SURVIVES", "LAST BACKUP", "MESSAGE"]);
+        headers.extend([
+            "RUNTIME",
+            "TEMPLATE",
+            "STORE",
+            "SURVIVES",
+            "LAST BACKUP",
+            "STANDBY",
+            "MESSAGE",
+        ]);
     }
 
     let mut table = Table::new(&headers);
@@ -184,6 +192,7 @@ pub(crate) fn table(tenants: &[Served<VirtualClusterInstance>], now: Timestamp, 
                 vci.status.store.group.clone(),
                 objects::cell(survives.map(|it| it.level.as_str())),
                 objects::cell(survives.map(|it| survival::last_backup(it, now))),
+                standby::describe(&vci.status.placement),
                 message,
             ]);
         }
@@ -269,14 +278,9 @@ pub(crate) fn describe(
     line("Name", vci.name());
     line("Project", objects::project(&vci.metadata));
     line("Owner", owner(vci));
-    line("Cluster", host(vci));
-    line("Region", tenant::region(vci));
-
-    let placement = &vci.status.placement;
-    line("Away from", &placement.displaced_from);
-    line("Moving to", &placement.requested_cluster);
-    let policy = vci.spec.settings.placement_policy.as_deref().unwrap_or_default();
-    line("Placement", policy);
+    for (label, value) in describe_placement(vci) {
+        line(label, &value);
+    }
 
     let store = &vci.status.store;
     let phase = tenant::shown_phase(vci);
@@ -356,11 +360,27 @@ pub(crate) fn describe(
     }
 
     out.push_str(&objects::conditions(&vci.status.conditions, now, paint));
-    if !placement.history.is_empty() {
+    let history = &vci.status.placement.history;
+    if !history.is_empty() {
         out.push('\n');
-        out.push_str(&host_changes(&placement.history, now).render(paint));
+        out.push_str(&host_changes(history, now).render(paint));
     }
     out
+}
+
+/// Returns the labels and values that say where a tenant cluster runs. A value that does not apply is empty.
+fn describe_placement(vci: &VirtualClusterInstance) -> Vec<(&'static str, String)> {
+    let placement = &vci.status.placement;
+    let policy = vci.spec.settings.placement_policy.clone();
+    vec![
+        ("Cluster", host(vci).to_owned()),
+        ("Region", tenant::region(vci).to_owned()),
+        ("Standby", standby::describe(placement)),
+        ("Leaving", placement.leaving_cluster.clone()),
+        ("Away from", placement.displaced_from.clone()),
+        ("Moving to", placement.requested_cluster.clone()),
+        ("Placement", policy.unwrap_or_default()),
+    ]
 }
 
 /// Describes a restore that has not ended, with the time that it has spent in its phase.
@@ -375,18 +395,19 @@ fn describe_restore(restore: &RestoreStatus, now: Timestamp) -> String {
 }
 
 /// Builds the table of failovers and moves. A failover's downtime begins with the last contact with the previous host.
+/// If a standby has taken over, that is only the pause of the controllers.
 fn host_changes(history: &[HostChange], now: Timestamp) -> Table {
     let mut table = Table::new(&["HOST CHANGE", "FROM", "TO", "AGE", "DOWNTIME", "FAILURE"]);
     for change in history {
         let downtime = match change.ready_at.zip(change.lost_at.or(change.moved_at)) {
+            _ if change.promoted && change.lost_at.is_none() => "none".to_owned(),
+            Some((end, start)) if change.promoted => format!("{} (standby)", age(end.since(start))),
             Some((end, start)) => age(end.since(start)),
             None if change.asleep => "asleep".to_owned(),
             None => String::new(),
         };
         table.row(vec![
-            if change.rollback {
-                "Rollback".to_owned()
-            } else if change.failback {
+            if change.failback {
                 "Failback".to_owned()
             } else {
                 format!("{:?}", change.reason)
@@ -423,8 +444,8 @@ mod tests {
     fn table_shows_pending_message() {
         let now = Timestamp::from_millis(1_700_000_060_000);
         let text = table(&[decoded(demo())], now, true).render(Painter::new(false));
-        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   NODES   OWNER   AGE   RUNTIME   TEMPLATE      STORE   SURVIVES   LAST BACKUP   MESSAGE\n\
-                        demo   default   us        Pending   -         -       -       60s   -         small@1.x.x   -       -          -             API server starts\n";
+        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   NODES   OWNER   AGE   RUNTIME   TEMPLATE      STORE   SURVIVES   LAST BACKUP   STANDBY   MESSAGE\n\
+                        demo   default   us        Pending   -         -       -       60s   -         small@1.x.x   -       -          -             -         API server starts\n";
         assert_eq!(text, expected);
     }
 
@@ -447,6 +468,23 @@ mod tests {
             text.ends_with("Failover      us     eu-2   30s   14s        -\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn describe_shows_the_standby_and_its_promotions() {
+        let lost = "2023-11-14T22:13:40Z";
+        let moved = "2023-11-14T22:13:50Z";
+        let mut vci = demo();
+        vci["status"]["placement"] = json!({"cluster": "eu", "standby": {"cluster": "ap", "ready": true}, "history": [
+            {"reason": "Move", "promoted": true, "movedAt": lost, "readyAt": lost},
+            {"reason": "Failover", "promoted": true, "lostAt": lost, "movedAt": moved, "readyAt": moved},
+        ]});
+
+        let now = Timestamp::from_millis(1_700_000_060_000);
+        let text = describe(&decoded(vci), None, false, now, Painter::new(false));
+        for expected in ["Standby:     ap (ready)\n", "40s   none", "30s   10s (standby)"] {
+            assert!(text.contains(expected), "{text}");
+        }
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod selection;
 mod share;
 pub(crate) mod sleep;
 pub(crate) mod space;
+mod standby;
 mod survival;
 pub(crate) mod template;
 mod template_apps;

@@ -11,7 +11,7 @@ use crate::wait::{Progress, Wait};
 use clap::{ArgGroup, Args};
 use hanse_api::Conditions as _;
 use hanse_api::fleet::store_status::ABORTED;
-use hanse_api::fleet::{MigrationPhase, MoveRequest, StoreStatus};
+use hanse_api::fleet::{MigrationPhase, MoveRequest, PlacementStatus, StoreStatus};
 use hanse_api::kinds::CLUSTERS;
 use hanse_api::quantity::format_bytes;
 use hanse_api::tenants::virtual_cluster_instance::host;
@@ -108,10 +108,12 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
     let MoveRequest { from, .. } = management.parse(&response)?;
 
     if from == *to {
-        let region = &placement.displaced_from;
+        let failback = match placement.displaced_from.as_str() {
+            "" => String::new(),
+            region => format!(", and does not return to region {region}"),
+        };
         let note = if args.dry_run { " (dry run)" } else { "" };
-        let outcome = format!("{name} stays on {to}, and does not return to region {region}{note}");
-        return app.output.line(&outcome);
+        return app.output.line(&format!("{name} stays on {to}{failback}{note}"));
     }
 
     let route = match from.as_str() {
@@ -189,15 +191,29 @@ fn progress(vci: &VirtualClusterInstance, to: &str, epoch: u64) -> MoveState {
         None if epoch == 0 && vci.status.is_unschedulable() => MoveState::Failed(tenant::waiting_for(vci)),
         None if epoch == 0 => MoveState::Waiting(format!("waiting to be assigned to {to}")),
         Some(change) if change.asleep || vci.status.is_asleep() => MoveState::Reassigned,
+        // The controllers start on the new host once the previous one has left.
+        Some(change) if change.promoted && placement.leaving_cluster == change.from => MoveState::Waiting(format!(
+            "serving from {to}; finishing the last requests on {}",
+            change.from
+        )),
         Some(change) if change.ready_at.is_some() => MoveState::Ready,
         Some(_) if tenant::phase(vci) == "Failed" => MoveState::Failed(tenant::waiting_for(vci)),
         Some(_) => MoveState::Waiting(format!("starting on {to}")),
-        None if placement.requested_cluster == to => MoveState::Waiting(format!("waiting to be assigned to {to}")),
+        None if placement.requested_cluster == to => MoveState::Waiting(preparation(placement, to)),
         None => {
             let rejection = vci.status.conditions.find("Relocated").filter(|c| c.is_false());
             let reason = rejection.map_or("another move has replaced it", |c| c.message.as_str());
             MoveState::Failed(reason.to_owned())
         }
+    }
+}
+
+/// Describes the step of a move to `to` while the previous host still serves.
+fn preparation(placement: &PlacementStatus, to: &str) -> String {
+    match placement.standby.as_ref().filter(|standby| standby.cluster == to) {
+        Some(standby) if standby.ready => format!("switching to {to}"),
+        Some(_) => format!("starting an API server on {to}"),
+        None => format!("waiting to be assigned to {to}"),
     }
 }
 
@@ -328,6 +344,36 @@ mod tests {
         );
         let error = check(json!({"group": "eu", "error": "no space"})).unwrap_err();
         assert!(error.to_string().ends_with("eu: no space"), "{error}");
+    }
+
+    #[test]
+    fn move_by_a_standby_is_complete_once_the_previous_host_has_left() {
+        let promoted = json!([
+            {"from": "eu", "to": "us", "epoch": 5, "promoted": true, "readyAt": "2040-01-01T00:00:00Z"},
+        ]);
+        let waiting = |status: &str| MoveState::Waiting(status.to_owned());
+        for (placement, expected) in [
+            (
+                json!({"requestedCluster": "us", "standby": {"cluster": "ap", "ready": true}}),
+                waiting("waiting to be assigned to us"),
+            ),
+            (
+                json!({"requestedCluster": "us", "standby": {"cluster": "us"}}),
+                waiting("starting an API server on us"),
+            ),
+            (
+                json!({"requestedCluster": "us", "standby": {"cluster": "us", "ready": true}}),
+                waiting("switching to us"),
+            ),
+            (
+                json!({"leavingCluster": "eu", "history": promoted}),
+                waiting("serving from us; finishing the last requests on eu"),
+            ),
+            (json!({"history": promoted}), MoveState::Ready),
+        ] {
+            let vci = decoded(json!({"status": {"placement": placement}}));
+            assert_eq!(progress(&vci, "us", 2), expected, "{placement}");
+        }
     }
 
     #[test]

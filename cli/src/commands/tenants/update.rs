@@ -2,6 +2,7 @@
 
 use super::definition::DefinitionArgs;
 use super::deletion::DeletionArgs;
+use super::standby::{self, StandbyArgs};
 use crate::app::App;
 use crate::commands::fleet::placement_policy::PlacementPolicyArgs;
 use crate::confirm::ConfirmArgs;
@@ -36,11 +37,13 @@ pub(crate) struct UpdateArgs {
     #[command(flatten)]
     placement: PlacementPolicyArgs,
     #[command(flatten)]
+    standby: StandbyArgs,
+    #[command(flatten)]
     deletion: DeletionArgs,
     /// Check the change and show what it would lose, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not wait for the template or the values to be applied
+    /// Do not wait for the template or the values to be applied, or for the standby
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -53,7 +56,8 @@ pub(crate) struct UpdateArgs {
 pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
     let definition = &args.definition;
     let changes_template = definition.uses_template() || !args.unset.is_empty() || args.sync;
-    if !changes_template && definition.values.is_none() && !args.placement.is_set() && !args.deletion.is_set() {
+    let changes_settings = args.placement.is_set() || args.standby.is_set() || args.deletion.is_set();
+    if !changes_template && definition.values.is_none() && !changes_settings {
         return Err(Error::usage("nothing to change")
             .with_hint("`hanse update --help` lists the settings; `hanse upgrade` changes the Kubernetes version"));
     }
@@ -107,6 +111,15 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
         step.done("template applied");
     }
 
+    if !args.no_wait && args.standby.is_requested() {
+        let mut step = Step::start(app.output, &app.clock, &format!("standby of {name}"));
+        let warning = standby::wait(instance, &mut step, args.timeout.timeout).await?;
+        step.done("");
+        if let Some(warning) = warning {
+            app.output.note(&warning);
+        }
+    }
+
     app.output.line(&format!("{} updated", args.name))?;
     crate::commands::services::snapshot::warn_of_missing_secret(app, &args.project.project, &args.name).await
 }
@@ -125,6 +138,7 @@ async fn write(instance: Instance<'_>, args: &UpdateArgs, code: String, dry_run:
         }
 
         args.placement.apply(&mut vci.spec.settings.placement_policy);
+        args.standby.apply(&mut vci.spec.settings);
         args.deletion.apply(&mut vci.metadata);
         args.deletion.check(vci)?;
 

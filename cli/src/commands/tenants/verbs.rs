@@ -66,8 +66,8 @@ pub(crate) enum TenantVerb {
     Share(share::ShareArgs),
     /// Move a tenant cluster to another host, or its objects to other servers
     ///
-    /// Its objects, certificates and kubeconfigs stay the same. New requests wait during the switch. After a change of
-    /// host, watches and exec sessions have to reconnect.
+    /// Its objects, certificates and kubeconfigs stay the same. It keeps serving while an API server starts on the new
+    /// host, and then watches and exec sessions have to reconnect. A vCluster restarts instead, and requests wait.
     Move(move_tenant::MoveArgs),
     /// Print the control plane logs of a tenant cluster
     Logs(logs::LogsArgs),
