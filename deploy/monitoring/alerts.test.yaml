@@ -546,6 +546,30 @@ tests:
               runbook_url: docs/reference/alerts.md#hansefailoverblocked
   - interval: 1m
     input_series:
+      - series: 'hanse_tenant_standbys{instance="a",state="starting"}'
+        values: 1+0x26
+      - series: 'hanse_tenant_standbys{instance="a",state="unavailable"}'
+        values: 0+0x15 1+0x2 0+0x7
+      - series: 'hanse_tenant_standbys{instance="a",state="missing"}'
+        values: 0+0x18 1+0x7
+      - series: 'hanse_tenant_standbys{instance="cut-off",state="missing"}'
+        values: 1+0x26
+      - series: 'hanse_gateway_replica_age_seconds{instance="a"}'
+        values: 0+0x26
+      - series: 'hanse_gateway_replica_age_seconds{instance="cut-off"}'
+        values: 60+0x26
+    alert_rule_test:
+      - {alertname: HanseStandbyNotReady, eval_time: 15m, exp_alerts: []}
+      - {alertname: HanseStandbyNotReady, eval_time: 25m, exp_alerts: []}
+      - alertname: HanseStandbyNotReady
+        eval_time: 26m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: Tenant clusters that ask for a standby have none that is ready.
+              runbook_url: docs/reference/alerts.md#hansestandbynotready
+  - interval: 1m
+    input_series:
       - series: 'hanse_failover_suspended{instance="a"}'
         values: 0+0x15 1+0x6
       - series: 'hanse_failover_suspended{instance="b"}'

@@ -269,6 +269,15 @@ groups:
         annotations:
           summary: "Tenant clusters cannot move to another host."
           runbook_url: docs/reference/alerts.md#hansefailoverblocked
+      - alert: HanseStandbyNotReady
+        expr: >-
+          max(sum by (instance) (hanse_tenant_standbys{state=~"missing|unavailable"})
+          and on (instance) hanse_gateway_replica_age_seconds < 15) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Tenant clusters that ask for a standby have none that is ready."
+          runbook_url: docs/reference/alerts.md#hansestandbynotready
       - alert: HanseFailoverSuspended
         expr: max(hanse_failover_suspended and on (instance) hanse_controller_queue_depth{controller="failover"}) == 1
         for: 5m

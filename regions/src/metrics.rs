@@ -2,6 +2,7 @@
 //!
 //! Gauges are read at scrape time, so none outlives its object or its lease.
 
+use hanse_api::fleet::placement_status::{STANDBY_READY, STANDBY_STARTING, STANDBY_UNAVAILABLE};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::addons::ADDONS_READY;
 use hanse_api::tenants::VciStatus;
@@ -10,6 +11,7 @@ use hanse_api::tenants::virtual_cluster_instance::Phase;
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{ControllerStats, Scope};
 use hanse_telemetry::metrics::{self, Histogram, MetricFamily, counter_value, gauge_value, with_label};
+use std::time::Duration;
 
 use crate::cache::ManagementCache;
 
@@ -54,16 +56,35 @@ impl LifecycleMetrics {
         {
             self.wake.observe(now.since(wake.time).as_secs_f64());
         }
-        if let (Some(earlier), Some(change)) = (before.placement.history.last(), after.placement.history.last())
-            && let (None, Some(lost), Some(ready)) = (earlier.ready_at, change.lost_at, change.ready_at)
-        {
-            self.failover.observe(ready.since(lost).as_secs_f64());
+        if let Some(duration) = completed_failover(before, after) {
+            self.failover.observe(duration.as_secs_f64());
         }
     }
 
     pub(crate) fn families(&self) -> Vec<MetricFamily> {
         metrics::collect(&[&self.wake, &self.failover])
     }
+}
+
+/// Returns the duration of the failover that a change of status completes. A promotion begins and ends in one change.
+fn completed_failover(before: &VciStatus, after: &VciStatus) -> Option<Duration> {
+    let change = after.placement.history.last()?;
+    let duration = change.ready_at?.since(change.lost_at?);
+
+    let earlier = before.placement.history.last();
+    let was_complete = earlier.is_some_and(|earlier| earlier.epoch == change.epoch && earlier.ready_at.is_some());
+    (!was_complete).then_some(duration)
+}
+
+/// Returns the label for the standby of a tenant cluster, or `None` if it neither has nor needs one.
+fn standby_state(status: &VciStatus) -> Option<&'static str> {
+    let condition = status.conditions.find(STANDBY_READY)?;
+    Some(match condition.reason.as_str() {
+        _ if condition.is_true() => "ready",
+        STANDBY_STARTING => "starting",
+        STANDBY_UNAVAILABLE => "unavailable",
+        _ => "missing",
+    })
 }
 
 /// Returns the gauges of all tenant clusters and connected clusters.
@@ -94,7 +115,18 @@ pub(crate) fn fleet_families(cache: &ManagementCache) -> Vec<MetricFamily> {
         }
     }
 
-    let mut families = metrics::collect(&[&tenants, &addons]);
+    let standbys = metrics::gauge_vec(
+        "hanse_tenant_standbys",
+        "Number of tenant clusters that have or need a standby, by its state.",
+        &["state"],
+    );
+    for (_, tenant) in cache.tenants.iter() {
+        if let Some(state) = standby_state(&tenant.object.status) {
+            standbys.with_label_values(&[state]).inc();
+        }
+    }
+
+    let mut families = metrics::collect(&[&tenants, &addons, &standbys]);
     families.extend(key_families(cache));
     for (key, cluster) in cache.clusters.iter() {
         let name = &key.name;
@@ -209,4 +241,53 @@ pub(crate) fn controller_families(scope: &Scope, controller: &str, stats: &Contr
             scope.lease_name(),
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn status(value: &Value) -> VciStatus {
+        hanse_api::json::decode(value).unwrap()
+    }
+
+    #[test]
+    fn failover_is_recorded_once_with_or_without_a_standby() {
+        let lost = "2040-01-01T00:00:00Z";
+        let ready = "2040-01-01T00:00:11Z";
+        let starting = json!([{ "epoch": 3, "lostAt": lost }]);
+        let complete = json!([{ "epoch": 3, "lostAt": lost, "readyAt": ready }]);
+        let older = json!([{ "epoch": 2, "readyAt": lost }]);
+        let none = json!([]);
+
+        for (before, after, expected) in [
+            (&none, &starting, None),
+            (&starting, &complete, Some(11)),
+            (&complete, &complete, None),
+            (&none, &complete, Some(11)),
+            (&older, &complete, Some(11)),
+            (&none, &older, None),
+        ] {
+            let [old, new] = [before, after].map(|history| status(&json!({ "placement": { "history": history } })));
+            let expected = expected.map(Duration::from_secs);
+            assert_eq!(completed_failover(&old, &new), expected, "{before} {after}");
+        }
+    }
+
+    #[test]
+    fn standby_that_is_not_known_to_work_counts_as_missing() {
+        assert_eq!(standby_state(&VciStatus::default()), None);
+        for (holds, reason, expected) in [
+            ("True", "Ready", "ready"),
+            ("False", STANDBY_STARTING, "starting"),
+            ("False", STANDBY_UNAVAILABLE, "unavailable"),
+            ("False", "NoHost", "missing"),
+            ("Unknown", "", "missing"),
+        ] {
+            let condition = json!({ "type": STANDBY_READY, "status": holds, "reason": reason });
+            let state = standby_state(&status(&json!({ "conditions": [condition] })));
+            assert_eq!(state, Some(expected), "{condition}");
+        }
+    }
 }

@@ -13,6 +13,7 @@ pub mod ports;
 mod servers;
 
 use hanse_api::fleet::diagnostics::facts::{AgentFacts, Check, InstallationFacts, MoveFacts, Problem};
+use hanse_api::fleet::placement_status::{STANDBY_READY, STANDBY_STARTING};
 use hanse_api::fleet::{Cluster, MigrationPhase, Server, StoreGroup};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::{NodeProvider, separation};
@@ -50,12 +51,21 @@ fn recalled_at(tenant: &VirtualClusterInstance) -> Option<Timestamp> {
     store.delegation?.recalled_at.filter(|_| store.cut_off_since.is_none())
 }
 
-/// Adds the tenant clusters whose store is full or nearly full, those that an object of their own blocks, and those
-/// that are being handed back.
+/// Returns true if the standby of `tenant` is neither ready nor starting.
+fn lacks_standby(tenant: &VirtualClusterInstance) -> bool {
+    let condition = tenant.status.conditions.unmet(STANDBY_READY);
+    condition.is_some_and(|condition| condition.reason != STANDBY_STARTING)
+}
+
+/// Adds the tenant clusters whose store is full or nearly full, those that an object of their own blocks, those that
+/// lack their standby, and those that are being handed back.
 async fn add_tenants(objects: &Objects, facts: &mut InstallationFacts) -> Result<(), ObjectError> {
     let is_blocked = |tenant: &VirtualClusterInstance| tenant.status.conditions.unmet(UNBLOCKED).is_some();
     let has_problem = |tenant: &VirtualClusterInstance| {
-        is_blocked(tenant) || recalled_at(tenant).is_some() || tenant.status.conditions.is_true(STORE_PRESSURE)
+        is_blocked(tenant)
+            || lacks_standby(tenant)
+            || recalled_at(tenant).is_some()
+            || tenant.status.conditions.is_true(STORE_PRESSURE)
     };
 
     for tenant in objects.api().local().select(has_problem).await? {
@@ -64,6 +74,9 @@ async fn add_tenants(objects: &Objects, facts: &mut InstallationFacts) -> Result
 
         if is_blocked(&tenant) {
             facts.blocked_tenants.push(name.clone());
+        }
+        if lacks_standby(&tenant) {
+            facts.tenants_lacking_standby.push(name.clone());
         }
         if let Some(since) = recalled_at(&tenant) {
             facts.recalled_tenants.insert(name.clone(), since);

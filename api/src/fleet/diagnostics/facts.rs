@@ -39,6 +39,8 @@ pub struct InstallationFacts {
     pub nearly_full_stores: Vec<String>,
     /// Tenant clusters in which one of their own objects blocks pods or a repair, in the same way.
     pub blocked_tenants: Vec<String>,
+    /// Tenant clusters whose standby has no host or does not respond, in the same way.
+    pub tenants_lacking_standby: Vec<String>,
     /// Tenant clusters that a connected region has been asked to hand back, with the time of that request.
     pub recalled_tenants: BTreeMap<String, Timestamp>,
     /// The node providers that may not separate tenant clusters, with the cause. Only a gateway reports them.
@@ -126,6 +128,8 @@ pub enum Check {
     Stores,
     /// Damage inside tenant clusters.
     Tenants,
+    /// Standbys of tenant clusters.
+    Standbys,
     /// Separation of the machines of tenant clusters.
     Networks,
     /// Scheduled backups.
@@ -153,6 +157,7 @@ impl Check {
             Self::Agents => "agents",
             Self::Stores => "stores",
             Self::Tenants => "tenants",
+            Self::Standbys => "standbys",
             Self::Networks => "networks",
             Self::Backups => "backups",
             Self::Kit => "kit",

@@ -148,6 +148,7 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
     findings.extend(stores("nearly full", &facts.nearly_full_stores));
     findings.extend(blocked_tenants(&facts.blocked_tenants));
     findings.extend(stuck_handovers(facts, now));
+    findings.extend(standbys(&facts.tenants_lacking_standby));
 
     for (name, cause) in &facts.shared_networks {
         let finding = Finding::new(Check::Networks, &format!("node provider {name}"), cause);
@@ -679,6 +680,13 @@ fn blocked_tenants(tenants: &[String]) -> Option<Finding> {
     let message = format!("blocked by an object of their own: {names}");
     let remedy = "`hanse get NAME --project PROJECT` names the object (see docs/guides/repair.md).";
     Some(Finding::new(Check::Tenants, INSTALLATION, message).warn(remedy))
+}
+
+/// Warns of the `tenants` that lack their standby. It is no failure, because they still serve and fail over.
+fn standbys(tenants: &[String]) -> Option<Finding> {
+    let names = first_names(tenants.iter().map(String::as_str))?;
+    let remedy = "`hanse get NAME --project PROJECT` gives the reason (see docs/guides/standbys.md).";
+    Some(Finding::new(Check::Standbys, INSTALLATION, format!("no ready standby: {names}")).warn(remedy))
 }
 
 /// Reports the tenant clusters that their region has not handed back. No controller acts on them meanwhile.

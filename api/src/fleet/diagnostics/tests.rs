@@ -24,6 +24,7 @@ fn healthy() -> Value {
     servers[0]["groups"]["local"] = json!({"leader": true, "appliedIndex": 50_000});
     json!({
         "fullStores": [], "nearlyFullStores": [], "blockedTenants": [], "sharedNetworks": {},
+        "tenantsLackingStandby": [],
         "observer": "a", "servers": servers, "agents": [agent], "regionalGroups": {}, "cutOffGroups": {},
         "lacksBackups": false, "groupBackups": {}, "restoreCommands": {}, "unrepairedGroups": {},
         "kit": {"exportedAt": "1970-01-01T00:00:00Z", "changes": []},
@@ -103,6 +104,7 @@ fn each_fault_is_reported_by_its_check_with_a_remedy() {
         ("/fullStores", json!(["shop/web"]), "stores Warning"),
         ("/nearlyFullStores", json!(["shop/web"]), "stores Warning"),
         ("/blockedTenants", json!(["shop/web"]), "tenants Warning"),
+        ("/tenantsLackingStandby", json!(["shop/web"]), "standbys Warning"),
     ] {
         let mut facts = healthy();
         let prefix = if path.starts_with('/') { "" } else { "/servers/1/" };
