@@ -89,9 +89,11 @@ test('a member moves a tenant cluster within its policy, and sees the move', asy
     await signIn(context, { accessKey: account.accessKey });
     await page.goto(`/ui/tenants/${project}/dev/placement`);
     await choose(page, 'Placement policy', project);
+    await choose(page, 'Standby', 'On');
     await button(page, 'Save').click();
     const placement = page.getByRole('region', { name: 'Current placement' });
     await expect(placement).toContainText('eu, us');
+    expect((await api('GET', `${tenants}/dev`)).spec.standby).toBe(true);
     await expect(placement).not.toContainText('Store group');
     await expect(page.getByRole('region', { name: 'Protection' })).toContainText(/Survives\s*(The loss|No further)/);
 

@@ -27,7 +27,7 @@ export const DEFINITION_FIELDS = [FIELDS.parameters, FIELDS.values, FIELDS.nodes
 export function ParametersStep({ parameters, ...props }: StepProps & { parameters: Parameter[] }) {
   const { draft, onChange, onBack, onNext } = props;
   // A mistake in the next step must not hide those in this one.
-  const definition = { ...draft, name: '', owner: undefined, placement: '', kubernetes: '', store: '' };
+  const definition = { ...draft, name: '', owner: undefined, placement: '', standby: '', kubernetes: '', store: '' };
   const preview = usePreview(definition);
 
   const fields = useRef<HTMLDivElement>(null);

@@ -9,6 +9,7 @@ import { Facts, type Fact } from '@/components/Page';
 import { isEqual } from '@/lib/json';
 import { projectNamespace } from '@/lib/tenant';
 import { fromOwner, SubjectSelect, toOwner } from '../access/SubjectSelect';
+import { STANDBY_DESCRIPTION } from '../failover/standby';
 import { useEndOfLife } from '../versions/catalog';
 import { useProjectClusters } from './catalog';
 import classes from './create.module.css';
@@ -27,10 +28,16 @@ const SHOWN = [
   FIELDS.region,
   FIELDS.kubernetes,
   FIELDS.store,
+  FIELDS.standby,
 ];
 const STORES = [
   { value: '', label: 'Automatic' },
   { value: 'regional', label: 'Regional' },
+];
+const STANDBYS = [
+  { value: '', label: 'Default' },
+  { value: 'true', label: 'On' },
+  { value: 'false', label: 'Off' },
 ];
 
 async function createTenant(draft: Draft) {
@@ -98,6 +105,15 @@ export function ReviewStep({ parameters, ...props }: StepProps & { project: Proj
             value={draft.store}
             error={errorAt(error, FIELDS.store)}
             onChange={(store) => props.onChange({ store: store ?? '' })}
+          />
+          <Select
+            label="Standby"
+            description={STANDBY_DESCRIPTION}
+            placeholder="Default"
+            data={STANDBYS}
+            value={draft.standby}
+            error={errorAt(error, FIELDS.standby)}
+            onChange={(standby) => props.onChange({ standby: standby ?? '' })}
           />
           <div className={classes.summary}>
             <Facts facts={[...facts, ...parameterFacts]} />

@@ -31,6 +31,15 @@ test('the command quotes values, and uses kubectl for what the CLI has no flag f
   expect(createCommand({ ...draft, owner: { team: 'ops' } })).toMatch(/kubectl .* apply[^]*team: ops/);
 });
 
+test.each([
+  ['', undefined, undefined],
+  ['true', true, '--standby'],
+  ['false', false, '--standby=false'],
+])('the choice "%s" of a standby reaches the object and the command', (standby, field, flag) => {
+  expect(toTenant({ ...draft, standby }).spec?.standby).toBe(field);
+  expect(/--standby\S*/.exec(createCommand({ ...draft, standby }))?.[0]).toBe(flag);
+});
+
 const met = (type: string) => ({ type, status: 'True' });
 const running = ['Scheduled', 'VirtualClusterDeployed', 'VirtualClusterReady', 'Ready'].map(met);
 const objects = { virtualCluster: { objects: 'kind: ConfigMap' } };

@@ -25,6 +25,8 @@ export interface Draft {
   kubernetes: string;
   /** Class of the store group as `hanse create` spells it, or empty. */
   store: string;
+  /** `true`, `false`, or empty. */
+  standby: string;
 }
 
 export const BLANK: Omit<Draft, 'project'> = {
@@ -38,6 +40,7 @@ export const BLANK: Omit<Draft, 'project'> = {
   placement: '',
   kubernetes: '',
   store: '',
+  standby: '',
 };
 
 /** The path of each field in the object. */
@@ -49,6 +52,7 @@ export const FIELDS = {
   region: 'spec.region',
   kubernetes: 'spec.kubernetesVersion',
   store: 'spec.store',
+  standby: 'spec.standby',
   nodes: 'spec.simulatedNodes',
   gpus: 'spec.simulatedGpusPerNode',
   template: 'spec.templateRef.name',
@@ -63,7 +67,7 @@ function settings(draft: Draft): Partial<Record<keyof typeof FIELDS, unknown>> {
   const { description, owner, kubernetes, store, template, version, parameters, values, nodes, gpus, chart } = draft;
   const [kind = '', place] = draft.placement.split(':');
   const definition = template ? { template, version, parameters } : { values, nodes, gpus, chart };
-  const all = { description, owner, [kind]: place, kubernetes, store, ...definition };
+  const all = { description, owner, [kind]: place, kubernetes, store, standby: draft.standby, ...definition };
   return Object.fromEntries(Object.entries(all).filter(([, value]) => value));
 }
 
@@ -71,6 +75,7 @@ function settings(draft: Draft): Partial<Record<keyof typeof FIELDS, unknown>> {
 function fieldValue(field: string, value: unknown): unknown {
   if (field === 'nodes' || field === 'gpus') return toCount(String(value));
   if (field === 'store') return value === 'regional' ? 'Regional' : 'MultiRegion';
+  if (field === 'standby') return value === 'true';
   return value;
 }
 
@@ -107,6 +112,7 @@ export function createCommand(draft: Draft): string {
     const value = chosen[field as keyof typeof FLAGS];
     if (value) lines.push(command(flag, String(value)));
   }
+  if (draft.standby) lines.push(draft.standby === 'true' ? '--standby' : '--standby=false');
 
   if (!draft.template) {
     const file = `printf %s ${command(draft.values)} > vcluster.yaml`;

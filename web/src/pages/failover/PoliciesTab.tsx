@@ -22,6 +22,7 @@ import {
   FAILBACK_WAIT_SECONDS,
   HELM_WAIT_SECONDS,
 } from './policy';
+import { StandbySelect } from './StandbySelect';
 
 const NEW_POLICY: PlacementPolicy = { metadata: { name: '' }, spec: {} };
 
@@ -36,7 +37,13 @@ const COLUMNS: Column<PlacementPolicy>[] = [
     value: ({ spec }) => (spec?.failover ? describeFailover(spec) : 'Default'),
   },
   { id: 'failback', header: 'Failback', value: ({ spec }) => (spec?.failback ? describeFailback(spec) : 'Default') },
+  { id: 'standby', header: 'Standby', width: 100, value: ({ spec }) => describeSwitch(spec?.standby) },
 ];
+
+function describeSwitch(value: boolean | undefined): string {
+  if (value === undefined) return 'Default';
+  return value ? 'On' : 'Off';
+}
 
 function menu(policy: PlacementPolicy) {
   const consequence = 'It can be deleted only if no project or tenant cluster selects it.';
@@ -113,6 +120,7 @@ function PolicyDrawer({ policy, onClose }: { policy: PlacementPolicy; onClose: (
         />
         <MoveFields editor={editor} kind="failover" />
         <MoveFields editor={editor} kind="failback" />
+        <StandbySelect editor={editor} inherited="Default (off, unless the project's policy turns it on)" />
         <Switch
           label="Discard volumes"
           description="Lets a failover or a drain move a vCluster that has volume claims, which deletes its volumes. If unset, the project's policy decides."
@@ -147,7 +155,7 @@ const FAILOVER_CHOICES = [
 
 const MOVES = {
   failover: {
-    effect: 'Restarts a tenant cluster on another connected cluster if its host is unreachable or cannot run it.',
+    effect: 'Gives a tenant cluster another host if its own is unreachable or cannot run it.',
     label: 'Wait in seconds',
     description: 'How long the host must be unreachable first.',
     placeholder: `${DEFAULT_WAIT_SECONDS}, or ${HELM_WAIT_SECONDS} under the helm runtime`,

@@ -55,7 +55,9 @@ test('only the last change of a tenant cluster that is awake can be in progress'
     { reason: 'Move', movedAt: at(20), readyAt: at(23) },
     { movedAt: at(30), asleep: true },
     { movedAt: at(40) },
-    { from: 'eu', lostAt: at(40), movedAt: at(45), readyAt: at(47), failure: 'no memory', rollback: true },
+    { from: 'eu', lostAt: at(40), movedAt: at(45), readyAt: at(47), failure: 'no memory' },
+    { reason: 'Move', movedAt: at(48), readyAt: at(48), promoted: true },
+    { lostAt: at(48), movedAt: at(49), readyAt: at(49), promoted: true },
     { movedAt: at(50) },
   );
   expect(relocationsOf(moved).map(outcome)).toEqual([
@@ -63,7 +65,9 @@ test('only the last change of a tenant cluster that is awake can be in progress'
     'ready after 3 s',
     'reassigned while asleep',
     'did not become ready there',
-    'ready after 2 s; moved back because it failed on eu: no memory',
+    'ready after 2 s; it failed on eu: no memory',
+    'switched to a running API server',
+    'its standby became the host 1 s after the loss',
     'starting',
   ]);
   const sleeping = { ...moved, status: { ...moved.status, sleep: { sleepingSince: at(51) } } };

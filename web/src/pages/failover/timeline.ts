@@ -114,10 +114,10 @@ export function formatMillis(duration: number): string {
 
 /** Describes how a change of host ended. The time of a failover counts from the loss of the previous host. */
 export function outcome(relocation: Relocation): string {
-  const { asleep, pending, lostAt, movedAt, readyAt, failure, rollback, from = '' } = relocation;
+  const { asleep, pending, lostAt, movedAt, readyAt, failure, promoted, from = '' } = relocation;
   if (failure) {
     const result = outcome({ ...relocation, failure: undefined, lostAt: undefined });
-    return `${result}; ${rollback ? 'moved back because ' : ''}it failed on ${from}: ${failure}`;
+    return `${result}; it failed on ${from}: ${failure}`;
   }
 
   if (asleep) return 'reassigned while asleep';
@@ -125,6 +125,8 @@ export function outcome(relocation: Relocation): string {
   if (!readyAt) return 'did not become ready there';
 
   const duration = formatMillis(millis(readyAt) - millis(lostAt ?? movedAt));
+  if (promoted && lostAt) return `its standby became the host ${duration} after the loss`;
+  if (promoted) return 'switched to a running API server';
   return lostAt ? `ready ${duration} after the host was lost` : `ready after ${duration}`;
 }
 

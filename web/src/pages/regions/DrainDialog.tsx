@@ -13,7 +13,7 @@ import { Card, Facts, type Fact } from '@/components/Page';
 import { ErrorNotice, Loading, Notice } from '@/components/states';
 import { command, plural, sentence } from '@/lib/format';
 import { useSearchParams } from '@/lib/navigation';
-import { blockedFirst, remaining, type DrainPlan } from './drain';
+import { blockedFirst, describeMove, remaining, type DrainPlan } from './drain';
 
 /** Milliseconds between reads of a plan, which cannot be watched: while a drain is in progress, and otherwise. */
 const BUSY_INTERVAL_MS = 2000;
@@ -166,15 +166,15 @@ function Plan({ plan, started }: { plan: DrainPlan; started?: boolean }) {
           flush
         >
           <Feed>
-            {moves.slice(0, MAX_LISTED).map(({ project, name, from, to, blocked, asleep }) => (
+            {moves.slice(0, MAX_LISTED).map((move) => (
               <FeedItem
-                key={`${project}/${name}`}
+                key={`${move.project}/${move.name}`}
                 icon={LogOut}
-                tone={blocked ? 'danger' : 'neutral'}
-                title={`${project}/${name}`}
-                note={blocked ? `Blocked on ${from}` : `${from} → ${to}${asleep ? ', stays asleep' : ''}`}
+                tone={move.blocked ? 'danger' : 'neutral'}
+                title={`${move.project}/${move.name}`}
+                note={describeMove(move)}
               >
-                {blocked && sentence(blocked)}
+                {move.blocked && sentence(move.blocked)}
               </FeedItem>
             ))}
           </Feed>

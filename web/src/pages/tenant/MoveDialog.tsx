@@ -11,6 +11,15 @@ import { CheckedDialog } from '../failover/CheckedDialog';
 import { describeHost } from '../failover/timeline';
 import { tenantAction, tenantCommand, tenantPath } from './tenant';
 
+function effectOfMove(tenant: Tenant): string {
+  const state = tenantState(tenant);
+  if (state === 'Sleeping') return 'It stays asleep, and wakes on the new host.';
+  if (state === 'Ready' && runtimeOf(tenant) !== 'helm') {
+    return 'It keeps serving while an API server starts on the new host. Then watches reconnect.';
+  }
+  return 'Its control plane restarts on the new host. New requests wait meanwhile, and watches reconnect.';
+}
+
 export function MoveDialog({ tenant, onClose }: { tenant: Tenant; onClose: () => void }) {
   const go = useGo();
   const [cluster, setCluster] = useState('');
@@ -42,11 +51,8 @@ export function MoveDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
         <Text>It has no host yet. Your choice replaces the cluster and the region that it asks for.</Text>
       ) : (
         <Text>
-          Its host is {describeHost(host, tenant.status?.placement?.region)}.{' '}
-          {tenantState(tenant) === 'Sleeping'
-            ? 'It stays asleep, and wakes on the new host.'
-            : 'Its control plane restarts on the new host. New requests wait meanwhile, and watches reconnect.'}{' '}
-          Its objects, certificates and kubeconfigs stay the same.
+          Its host is {describeHost(host, tenant.status?.placement?.region)}. {effectOfMove(tenant)} Its objects,
+          certificates and kubeconfigs stay the same.
         </Text>
       )}
       {runtimeOf(tenant) === 'helm' && <Text>All of its pods restart, and its volumes on {host} are deleted.</Text>}

@@ -24,6 +24,8 @@ import {
   policyName,
 } from '../failover/policy';
 import { PolicySelect } from '../failover/PolicySelect';
+import { describeStandby, moveStep, standbyProblem } from '../failover/standby';
+import { StandbySelect } from '../failover/StandbySelect';
 import { describeHost, KIND_TONES, outcome, relocationsOf } from '../failover/timeline';
 import { EditGuard } from '../projects/EditGuard';
 import { SurvivalCard } from './SurvivalCard';
@@ -34,6 +36,7 @@ export function PlacementTab({ tenant }: { tenant: Tenant }) {
   return (
     <>
       <Progress tenant={tenant} />
+      <StandbyWarning tenant={tenant} />
       <StoreProgress tenant={tenant} />
       <div className={classes.columns}>
         <Card title="Host changes" flush>
@@ -53,6 +56,7 @@ export function PlacementTab({ tenant }: { tenant: Tenant }) {
               editor={editor}
               description="It can narrow the regions that the project's policy allows, and replaces its other settings."
             />
+            {!tenant.status?.helm && <StandbySelect editor={editor} inherited="As the placement policies say" />}
           </EditGuard>
         </ObjectForm>
       </Card>
@@ -62,11 +66,11 @@ export function PlacementTab({ tenant }: { tenant: Tenant }) {
 
 /** The move or failover that is in progress, or the reason why the last one was not possible. */
 function Progress({ tenant }: { tenant: Tenant }) {
-  const requested = tenant.status?.placement?.requestedCluster;
+  const step = moveStep(tenant);
   const last = relocationsOf(tenant).at(-1);
   const relocated = findCondition(tenant, 'Relocated');
 
-  if (requested) return <Notice icon={CircleDashed}>Moving to {requested}.</Notice>;
+  if (step) return <Notice icon={CircleDashed}>{step}</Notice>;
   if (relocated?.status === 'False') {
     return (
       <Notice tone="warning" title="This tenant cluster could not move">
@@ -75,6 +79,17 @@ function Progress({ tenant }: { tenant: Tenant }) {
     );
   }
   return last?.pending && <Notice icon={CircleDashed}>The control plane is starting on {last.to}.</Notice>;
+}
+
+function StandbyWarning({ tenant }: { tenant: Tenant }) {
+  const problem = standbyProblem(tenant);
+  return (
+    problem && (
+      <Notice tone="warning" title="This tenant cluster has no ready standby">
+        {sentence(problem)}
+      </Notice>
+    )
+  );
 }
 
 /** The move to another store group that is in progress, or the reason why the last one was not made. */
@@ -136,6 +151,7 @@ function Current({ tenant }: { tenant: Tenant }) {
   const facts: Fact[] = [
     ['Connected cluster', hostOf(tenant)],
     ['Region', tenant.status?.placement?.region],
+    ['Standby', describeStandby(tenant)],
     ['Away from', tenant.status?.placement?.displacedFrom],
     ["Project's policy", project.data ? policyLink(inherited) : 'Unknown'],
     ['Own policy', policyLink(own)],
