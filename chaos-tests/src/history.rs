@@ -166,6 +166,17 @@ pub struct StoreWrite {
     pub epoch: u64,
 }
 
+/// A write of any host of a tenant cluster, with the fence that the key space had at that time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostWrite {
+    /// The write.
+    pub write: StoreWrite,
+    /// The lowest epoch that the fence admitted.
+    pub fence: u64,
+    /// The highest epoch of a former standby that the fence excluded.
+    pub revoked_through: u64,
+}
+
 /// The creation or release of a machine by the simulated provider.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MachineChange {
@@ -291,6 +302,8 @@ pub struct History {
     /// The audit log after healing.
     pub audit_log: Option<AuditLog>,
     /// The writes to tenant stores, from the servers' journal, in any order.
+    pub host_writes: Vec<HostWrite>,
+    /// The writes of controllers, in any order. Controllers may run only once every older epoch is fenced.
     pub store_writes: Vec<StoreWrite>,
     /// The changes of machines, from the servers' journal, in any order.
     pub machine_changes: Vec<MachineChange>,

@@ -3,8 +3,8 @@
 use super::*;
 use crate::history::Outcome::{Failed, Indeterminate, NotFound, Rejected, Stale};
 use crate::history::{
-    Action, AuditLog, Claims, Listing, MANAGEMENT, MachineChange, Outcome, Probe, QuotaUsage, Request, Sample,
-    StoreWrite, Watch, WatchEvent,
+    Action, AuditLog, Claims, HostWrite, Listing, MANAGEMENT, MachineChange, Outcome, Probe, QuotaUsage, Request,
+    Sample, StoreWrite, Watch, WatchEvent,
 };
 use hanse_api::audit::Head;
 use hanse_crypto::pki::sha256_hex;
@@ -190,7 +190,7 @@ fn watches_must_be_ordered_and_complete() {
 }
 
 #[test]
-fn epochs_must_not_decrease() {
+fn epochs_of_controllers_must_not_decrease() {
     let cases = [
         ("failover", vec![("a", 1, 1), ("a", 2, 2)], 0),
         ("lagging member", vec![("a", 1, 1), ("a", 2, 2), ("a", 1, 1)], 0),
@@ -209,6 +209,44 @@ fn epochs_must_not_decrease() {
                 tenant,
                 revision,
                 epoch,
+            });
+        }
+        assert_finds(fencing::check, &history, expected, case);
+    }
+}
+
+#[test]
+fn only_listed_hosts_write_and_only_one_runs_controllers() {
+    // Each write has its epoch, the two numbers of its fence, and whether a controller made it.
+    let cases = [
+        ("standby", vec![(4, 4, 0, true), (5, 4, 0, false), (4, 4, 0, true)], 0),
+        (
+            "promotion",
+            vec![(5, 4, 0, false), (4, 4, 0, true), (5, 5, 0, true), (6, 5, 0, false)],
+            0,
+        ),
+        ("replaced standby", vec![(6, 4, 5, false), (4, 4, 5, true)], 0),
+        ("fenced host", vec![(4, 5, 0, false)], 1),
+        ("fenced standby", vec![(5, 4, 5, false)], 1),
+        ("forgotten fence", vec![(4, 4, 5, false), (5, 4, 0, false)], 1),
+        ("promotion without a fence", vec![(5, 4, 0, true), (4, 4, 0, false)], 1),
+        ("two sets of controllers", vec![(5, 4, 0, true), (4, 4, 0, true)], 1),
+    ];
+    for (case, writes, expected) in cases {
+        let mut history = History::default();
+        for (revision, (epoch, fence, revoked_through, is_of_controller)) in (1..).zip(writes) {
+            let write = StoreWrite {
+                tenant: "a".to_owned(),
+                revision,
+                epoch,
+            };
+            if is_of_controller {
+                history.store_writes.push(write.clone());
+            }
+            history.host_writes.push(HostWrite {
+                write,
+                fence,
+                revoked_through,
             });
         }
         assert_finds(fencing::check, &history, expected, case);

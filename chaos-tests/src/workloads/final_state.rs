@@ -4,7 +4,7 @@ use super::context::{Context, POLL_INTERVAL, PROJECT};
 use super::endpoint::{Call, Endpoint, collection, items, name, revision};
 use super::nodes;
 use crate::checkers::has_converged;
-use crate::history::{AuditLog, History, Listing, MachineChange, Probe, StoreWrite};
+use crate::history::{AuditLog, History, HostWrite, Listing, MachineChange, Probe, StoreWrite};
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::join_all;
 use hanse_api::audit::{ANCHOR, HEAD, Head, Link};
@@ -23,6 +23,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const PAGE_SIZE: usize = 200;
 /// Maximum number of pages of audit events.
 const MAX_PAGES: usize = 10_000;
+/// Prefix of the keys of ReplicaSets. No workload writes one, so each such write is that of a controller.
+const CONTROLLER_KEYS: &str = "/registry/replicasets/";
 
 pub(super) fn probe<T>(condition: impl Into<String>, result: &Result<T>) -> Probe {
     Probe {
@@ -173,11 +175,22 @@ pub(super) fn add_journal(history: &mut History, journal: &str) -> Result<()> {
     for line in journal.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
         let malformed = || format!("the journal has the malformed line {line:?}");
         match Vec::from_iter(line.split_whitespace())[..] {
-            ["write", tenant, revision, epoch] => history.store_writes.push(StoreWrite {
-                tenant: tenant.to_owned(),
-                revision: revision.parse().with_context(malformed)?,
-                epoch: epoch.parse().with_context(malformed)?,
-            }),
+            // A key may contain spaces.
+            ["write", tenant, revision, epoch, fence, revoked_through, key, ..] => {
+                let write = StoreWrite {
+                    tenant: tenant.to_owned(),
+                    revision: revision.parse().with_context(malformed)?,
+                    epoch: epoch.parse().with_context(malformed)?,
+                };
+                if key.starts_with(CONTROLLER_KEYS) {
+                    history.store_writes.push(write.clone());
+                }
+                history.host_writes.push(HostWrite {
+                    write,
+                    fence: fence.parse().with_context(malformed)?,
+                    revoked_through: revoked_through.parse().with_context(malformed)?,
+                });
+            }
             [change @ ("record-created" | "record-deleted"), record, revision] => {
                 if let Some(claim) = record.strip_prefix(&machine_prefix) {
                     history.machine_changes.push(MachineChange {
@@ -200,8 +213,14 @@ mod tests {
     #[test]
     fn journal_yields_complete_lines_about_writes_and_machines() {
         let mut history = History::default();
-        let journal = "write t 7 2\nrecord-deleted chaos.machine.uid 9\nrecord-created other.state 3\nwrite t 8";
+        let journal = "write t 6 4 2 3 /registry/roles/a b\nwrite t 7 2 2 3 /registry/replicasets/default/a\n\
+                       record-deleted chaos.machine.uid 9\nrecord-created other.state 3\nwrite t 8";
         add_journal(&mut history, journal).unwrap();
+
+        let hosts = history.host_writes.iter();
+        let epochs = Vec::from_iter(hosts.map(|it| (it.write.epoch, it.fence, it.revoked_through)));
+        assert_eq!(epochs, [(4, 2, 3), (2, 2, 3)]);
+
         let tenant = "t".to_owned();
         let claim = "uid".to_owned();
         assert_eq!(
@@ -220,6 +239,6 @@ mod tests {
                 released: true
             }]
         );
-        assert!(add_journal(&mut history, "write t seven 2\n").is_err());
+        assert!(add_journal(&mut history, "write t seven 2 2 0 key\n").is_err());
     }
 }

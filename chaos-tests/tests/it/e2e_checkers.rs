@@ -94,7 +94,7 @@ async fn write_of_the_previous_host_is_caught() -> Result<()> {
         .kill_on_drop(true)
         .spawn()?;
     let steps = vec![Step::until_failover(Fault::PauseAgent { region }), Step::pause(25)];
-    catches("fencing", "after epoch", Bug::NoFence, TENANT, steps).await
+    catches("fencing", "after it was fenced", Bug::NoFence, TENANT, steps).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

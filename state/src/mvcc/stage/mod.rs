@@ -226,7 +226,15 @@ impl Stage {
                 fence.admits(epoch),
                 "a host has written with epoch {epoch}, behind {fence:?}"
             );
-            journal(format_args!("write {tenant} {} {epoch}", self.revision));
+            let change = self.commits.last().and_then(|(_, commit)| commit.changes.first());
+            let key = change.map(|change| &change.kv.key[..]).unwrap_or_default();
+            journal(format_args!(
+                "write {tenant} {} {epoch} {} {} {}",
+                self.revision,
+                fence.epoch,
+                fence.revoked_through,
+                key.escape_ascii()
+            ));
         }
         Ok(CommandResult::Txn(response))
     }
