@@ -11,7 +11,11 @@ use std::time::{Duration, Instant};
 pub const MANAGEMENT: &str = "management";
 /// The workload that writes to the main tenant cluster.
 pub const TENANT: &str = "tenant";
-/// Number of requests at which the workloads stop. An hour has about 100,000. All other records are in proportion to
+/// The workload that reads from the main tenant cluster.
+pub const READS: &str = "reads";
+/// The workload that waits for the controllers of the main tenant cluster.
+pub const CONTROLLERS: &str = "controllers";
+/// Number of requests at which the workloads stop. An hour has about 130,000. All other records are in proportion to
 /// the requests or to the length of the run.
 pub const MAX_REQUESTS: usize = 1_000_000;
 
@@ -22,7 +26,7 @@ pub struct Sample {
     pub workload: String,
     /// `management`, or the name of the tenant cluster that the request was for.
     pub target: String,
-    /// The region of the gateway that the request was sent to.
+    /// The region of the gateway that the request was sent to. Empty for the work of a controller.
     pub region: String,
     /// Call time, relative to the start of the history.
     pub start: Duration,

@@ -33,12 +33,15 @@ pub(super) fn render(report: &Report) -> String {
          <title>Chaos run {name}: {verdict}</title>\n<style>{STYLE}</style>\n<main>\n\
          <h1>Chaos run {name} <span class='{verdict}'>{verdict}</span></h1>\n\
          <p>{conclusion}</p>\n<p>{totals}</p>\n{repeat}\n\
-         <h2>Timeline</h2>\n<p>It includes the clients of regions that a fault hits.</p>\n{timeline}\
+         <h2>Timeline</h2>\n<p>It includes the clients of regions that a fault hits, unless it kills the \
+         region.</p>\n{timeline}\
          <h2>Checkers</h2>\n{checks}\n\
          <h2>Recovery time</h2>\n\
          <p>Time from the start of a fault until a new write succeeds through a region that the fault does not hit. \
          The longest gap is the longest time without an acknowledged write. Faults may overlap. Slow recovery is not \
          a violation.</p>\n{recovery}\n\
+         <h2>Requests to the tenant cluster</h2>\n\
+         <p>They were sent through other regions while a fault or a move hit its host.</p>\n{availability}\n\
          <h2>Faults</h2>\n{faults}\n</main>\n</html>\n",
         name = escape(&report.scenario),
         verdict = report.verdict,
@@ -47,6 +50,7 @@ pub(super) fn render(report: &Report) -> String {
         timeline = timeline::render(report),
         checks = checks(report),
         recovery = recovery(report),
+        availability = availability(report),
         faults = faults(report),
     )
 }
@@ -94,6 +98,17 @@ fn recovery(report: &Report) -> String {
         "Unrecovered",
     ];
     table(head, rows)
+}
+
+fn availability(report: &Report) -> String {
+    let rows = report.availability.iter().map(|(kind, availability)| {
+        let [gap, wait, reads, writes] = availability.cells();
+        [kind.clone(), gap, wait, reads, writes]
+    });
+    table(
+        ["Fault", "Longest gap", "Longest wait", "Failed reads", "Failed writes"],
+        rows,
+    )
 }
 
 fn faults(report: &Report) -> String {

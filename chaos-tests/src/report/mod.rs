@@ -1,5 +1,6 @@
 //! The report of a chaos run: its verdict, the checkers' results, recovery times and a timeline.
 
+mod availability;
 mod html;
 mod markup;
 mod recovery;
@@ -12,9 +13,10 @@ use std::time::Duration;
 use serde::{Serialize, Serializer};
 
 use crate::checkers::CheckResult;
-use crate::history::Sample;
+use crate::history::{CONTROLLERS, Sample};
 use crate::summary::Summary;
 
+pub use availability::{Availability, Requests};
 pub use recovery::{Percentiles, Recovery, RecoverySummary};
 pub use timeline::{Bucket, Series};
 
@@ -51,6 +53,8 @@ pub enum Writes {
     Management,
     /// Writes to the main tenant cluster.
     Tenant,
+    /// Writes of that tenant cluster's controllers.
+    Controllers,
 }
 
 impl Writes {
@@ -58,6 +62,7 @@ impl Writes {
         match self {
             Self::Management => "Management writes",
             Self::Tenant => "Tenant writes",
+            Self::Controllers => "Tenant controllers",
         }
     }
 
@@ -66,6 +71,7 @@ impl Writes {
         match self {
             Self::Management => "management",
             Self::Tenant => "tenant",
+            Self::Controllers => CONTROLLERS,
         }
     }
 }
@@ -98,6 +104,18 @@ pub struct Event {
     pub error: Option<String>,
     /// Recovery of each kind of writes that ran. [`Report::new`] computes it.
     pub recovery: BTreeMap<Writes, Recovery>,
+}
+
+impl Event {
+    /// Returns true if `sample` was in flight at any time between the start and the healing.
+    fn overlaps(&self, sample: &Sample) -> bool {
+        sample.end >= self.start && sample.start <= self.end
+    }
+
+    /// Returns true if `sample` was sent to a region that this fault had killed.
+    fn has_killed_gateway_of(&self, sample: &Sample) -> bool {
+        self.kind == "kill-region" && self.regions.contains(&sample.region) && self.overlaps(sample)
+    }
 }
 
 fn as_seconds<S: Serializer>(time: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
@@ -161,6 +179,8 @@ pub struct Report {
     pub measurements: Vec<Measurement>,
     /// Recovery times by kind of fault.
     pub recovery: Vec<RecoverySummary>,
+    /// Failed and delayed requests to the main tenant cluster, by the kind of fault that hit its host.
+    pub availability: BTreeMap<String, Availability>,
     /// Faults, moves and drains, in the order of their start.
     pub events: Vec<Event>,
     /// Errors and latency over time.
@@ -180,8 +200,8 @@ impl Report {
         } = observations;
 
         let mut timeline = Vec::new();
-        for writes in [Writes::Management, Writes::Tenant] {
-            let samples = Vec::from_iter(samples.iter().filter(|sample| sample.workload == writes.workload()));
+        for writes in [Writes::Management, Writes::Tenant, Writes::Controllers] {
+            let mut samples = Vec::from_iter(samples.iter().filter(|sample| sample.workload == writes.workload()));
             if samples.is_empty() {
                 continue;
             }
@@ -189,7 +209,12 @@ impl Report {
                 let measured = recovery::measure(event, &samples, end);
                 event.recovery.insert(writes, measured);
             }
-            timeline.push(Series::new(writes, &samples, start, end));
+
+            // The samples of controllers have neither a latency nor errors.
+            if writes != Writes::Controllers {
+                samples.retain(|sample| !events.iter().any(|event| event.has_killed_gateway_of(sample)));
+                timeline.push(Series::new(writes, &samples, start, end));
+            }
         }
 
         let not_run = not_run(&checks, &events);
@@ -215,6 +240,7 @@ impl Report {
             checks,
             measurements,
             recovery: recovery::summarize(&events),
+            availability: availability::summarize(&events, samples),
             events,
             timeline,
         }
@@ -336,6 +362,16 @@ impl fmt::Display for Report {
             writeln!(f)?;
         }
 
+        writeln!(
+            f,
+            "\n{:<28}{:>12}{:>14}{:>16}{:>16}",
+            "TENANT REQUESTS DURING", "LONGEST GAP", "LONGEST WAIT", "FAILED READS", "FAILED WRITES"
+        )?;
+        for (kind, availability) in &self.availability {
+            let [gap, wait, reads, writes] = availability.cells();
+            writeln!(f, "{kind:<28}{gap:>12}{wait:>14}{reads:>16}{writes:>16}")?;
+        }
+
         write!(f, "\n{}\n{}", self.totals(), self.conclusion())
     }
 }
@@ -381,7 +417,11 @@ mod tests {
             start: Duration::from_secs(5),
             end: Duration::from_secs(600),
         };
-        let samples = [sample("us", 11, 12, false), sample("us", 499, 500, true)];
+        let samples = [
+            sample("eu", 11, 12, false),
+            sample("us", 11, 12, false),
+            sample("us", 499, 500, true),
+        ];
         Report::new("test", 1, observations, &samples)
     }
 
@@ -428,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn timeline_is_bounded_and_counts_every_write() {
+    fn timeline_is_bounded_and_counts_every_write_to_a_living_region() {
         let report = report(&[]);
         let buckets = &report.timeline[0].buckets;
         assert!(buckets.len() <= 400);

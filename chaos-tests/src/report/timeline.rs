@@ -30,7 +30,7 @@ const BLUE: &str = "#3b82d6";
 const AMBER: &str = "#bf7d12";
 const RED: &str = "#e5484d";
 
-/// Outcomes of one kind of writes over time, through all regions.
+/// Outcomes of one kind of writes over time, through all regions that were not killed at the time.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Series {
@@ -119,7 +119,7 @@ pub(super) fn render(report: &Report) -> String {
         start: report.start_seconds,
         seconds: report.duration_seconds.max(1.0),
     };
-    canvas.faults(&report.events);
+    canvas.faults(&report.events, report.command.as_deref().unwrap_or_default());
     for series in &report.timeline {
         canvas.latency(series, &report.events);
         canvas.errors(series);
@@ -174,9 +174,9 @@ impl Canvas {
         ));
     }
 
-    /// Draws one lane for each kind of fault.
-    fn faults(&mut self, events: &[Event]) {
-        self.heading("Faults", "");
+    /// Draws one lane for each kind of fault, below the `command` of the run.
+    fn faults(&mut self, events: &[Event], command: &str) {
+        self.heading("Faults", command);
         let kinds = std::collections::BTreeSet::from_iter(events.iter().map(|event| event.kind.as_str()));
         for kind in kinds {
             self.label(self.top + 6.0, kind);

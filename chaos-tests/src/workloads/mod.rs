@@ -4,10 +4,12 @@
 
 mod autonomy;
 mod context;
+mod controllers;
 mod endpoint;
 mod final_state;
 mod nodes;
 mod quota;
+mod reads;
 mod sleep;
 mod watches;
 mod writes;
@@ -165,6 +167,11 @@ impl Workloads {
         }
         if selection.tenant {
             workloads.start_writes(&context.tenant, TENANT);
+            for endpoint in &context.tenant {
+                let reader = reads::run(Arc::clone(&context), endpoint.clone());
+                workloads.clients.spawn(reader);
+            }
+            workloads.clients.spawn(controllers::run(Arc::clone(&context)));
         }
         if selection.quota {
             workloads.clients.spawn(quota::run(Arc::clone(&context)));
@@ -199,7 +206,12 @@ impl Workloads {
             self.create_tenant(SLEEPER, "--simulated-nodes", "1").await?;
         }
 
-        self.wait_until_serving(TIMEOUT).await
+        self.wait_until_serving(TIMEOUT).await?;
+        if selection.tenant {
+            let tenant = context.pick(&context.tenant);
+            eventually("the Deployment", || controllers::prepare(tenant)).await?;
+        }
+        Ok(())
     }
 
     async fn create_tenant(&self, name: &str, flag: &str, value: &str) -> Result<()> {

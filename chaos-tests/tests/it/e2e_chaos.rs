@@ -98,13 +98,15 @@ fn short_run_passes_and_writes_its_reports() -> Result<()> {
     );
     let report: Value = serde_json::from_slice(&fs::read(out.join("report.json"))?)?;
     ensure!(report["verdict"] == "passed" && report["regionLosses"] == 1 && report["failovers"] != 0);
-    for writes in ["management", "tenant"] {
+    for writes in ["management", "tenant", "controllers"] {
         let recovery = &report["events"][0]["recovery"][writes];
         ensure!(
             recovery["seconds"].is_number(),
             "{writes} writes did not recover: {recovery}"
         );
     }
+    let availability = &report["availability"]["kill-region"];
+    ensure!(availability["reads"]["sent"].as_u64() > Some(0), "{availability}");
     Ok(fs::remove_dir_all(out)?)
 }
 
