@@ -111,7 +111,10 @@ fn run_schedule(arguments: Arguments, seed: u64, command: &str) -> Result<Outcom
         failover_seconds: arguments.failover_seconds,
         selection: match arguments.scenario {
             Scenario::Autonomy => Selection::regional(),
-            _ => Selection::all(),
+            _ => Selection {
+                standby: arguments.standby,
+                ..Selection::all()
+            },
         },
         keep_logs: arguments.keep_logs,
         command: Some(command.to_owned()),

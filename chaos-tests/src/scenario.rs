@@ -101,6 +101,9 @@ pub struct Arguments {
     /// Seconds for which a host must be silent before its tenant clusters fail over [default: that of Hanse]
     #[arg(long, value_name = "N")]
     pub failover_seconds: Option<u32>,
+    /// Give the main tenant cluster a standby, and wait for a ready one before each round
+    #[arg(long)]
+    pub standby: bool,
     /// Directory for the reports [default: target/chaos/SCENARIO-SEED]
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
@@ -120,11 +123,16 @@ impl Arguments {
             let options = [
                 ("--rtt", self.rtt.is_some()),
                 ("--failover-seconds", self.failover_seconds.is_some()),
+                ("--standby", self.standby),
                 ("--out", self.out.is_some()),
             ];
             if let Some((option, _)) = options.into_iter().find(|(_, is_set)| *is_set) {
                 return Err(format!("{option} does not apply to `disasters`; omit it"));
             }
+        }
+
+        if self.scenario == Scenario::Autonomy && self.standby {
+            return Err("--standby does not apply to `autonomy`, whose region has only one host; omit it".to_owned());
         }
 
         match (self.scenario, self.rounds, self.duration) {
@@ -154,7 +162,8 @@ impl Arguments {
         let duration = self.duration.map(|time| format!("--duration={}s", time.as_secs()));
         let rtt = self.rtt.map(|time| format!("--rtt={}ms", time.as_millis()));
         let wait = self.failover_seconds.map(|wait| format!("--failover-seconds={wait}"));
-        let args = [Some(self.scenario.name()), seed, rounds, duration, rtt, wait];
+        let standby = self.standby.then(|| "--standby".to_owned());
+        let args = [Some(self.scenario.name()), seed, rounds, duration, rtt, wait, standby];
         args.into_iter().flatten().collect()
     }
 }
@@ -209,6 +218,9 @@ mod tests {
             ("--rtt 100ms", Some("random --rtt=100ms")),
             ("--failover-seconds 5", Some("random --failover-seconds=5")),
             ("autonomy --duration 90s", Some("autonomy --duration=90s")),
+            ("moves --standby", Some("moves --standby")),
+            ("autonomy --standby", None),
+            ("disasters --standby", None),
             ("autonomy --duration 1m", None),
             ("disasters --seed 7 --rounds 2", Some("disasters --seed=7 --rounds=2")),
             ("disasters --duration 1m", None),

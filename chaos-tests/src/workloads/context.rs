@@ -23,6 +23,8 @@ pub(super) struct Context {
     pub(super) management: Vec<Endpoint>,
     pub(super) tenant: Vec<Endpoint>,
     pub(super) sleeper: Vec<Endpoint>,
+    /// True if the main tenant cluster asks for a standby.
+    pub(super) has_standby: bool,
     pub(super) recorder: Recorder,
     pub(super) rng: SeededRng,
     pub(super) last_number: AtomicU64,

@@ -1,6 +1,6 @@
 //! Reads the state after healing: the conditions of convergence, the stored objects, the audit log and the journal.
 
-use super::context::{Context, POLL_INTERVAL, PROJECT};
+use super::context::{Context, MAIN_TENANT, POLL_INTERVAL, PROJECT};
 use super::endpoint::{Call, Endpoint, collection, items, name, revision};
 use super::nodes;
 use crate::checkers::has_converged;
@@ -70,6 +70,8 @@ pub(super) async fn wait_for_convergence(context: &Context, has_node_pool: bool)
             probes.push(probe(condition, &checked));
         }
 
+        probes.push(probe("the hosts are as requested", &check_hosts(context).await));
+
         let is_converged = context.recorder.with(|history| {
             history.probes = probes;
             history.listings = listings;
@@ -111,6 +113,29 @@ async fn check_status(management: &Endpoint, kind: &KindName, field: &str, expec
             message.unwrap_or_default()
         );
     }
+    Ok(())
+}
+
+/// Fails while a host of the main tenant cluster is leaving, and unless that has a ready standby exactly if it asks for
+/// one. It succeeds in a run without that tenant cluster.
+pub(super) async fn check_hosts(context: &Context) -> Result<()> {
+    if context.tenant.is_empty() {
+        return Ok(());
+    }
+
+    let path = format!("{}/{MAIN_TENANT}", collection(&VIRTUAL_CLUSTER_INSTANCES, PROJECT));
+    let tenant = context.pick(&context.management).fetch(Call::get(path)).await?;
+    let placement = &tenant["status"]["placement"];
+
+    let is_as_requested = if context.has_standby {
+        placement["standby"]["ready"] == true
+    } else {
+        placement["standby"].is_null()
+    };
+    ensure!(
+        is_as_requested && placement["leavingCluster"].is_null(),
+        "status.placement is {placement}"
+    );
     Ok(())
 }
 

@@ -53,6 +53,8 @@ pub struct Selection {
     pub nodes: bool,
     /// Regional tenant clusters that compete with another for GPUs. It needs `tenant`, and replaces the previous two.
     pub autonomy: bool,
+    /// A standby for the main tenant cluster. It does not apply to `autonomy`.
+    pub standby: bool,
 }
 
 impl Selection {
@@ -65,6 +67,7 @@ impl Selection {
             sleep: true,
             nodes: true,
             autonomy: false,
+            standby: false,
         }
     }
 
@@ -77,6 +80,7 @@ impl Selection {
             sleep: false,
             nodes: false,
             autonomy: false,
+            standby: false,
         }
     }
 
@@ -136,6 +140,7 @@ impl Workloads {
             management: endpoints(&access, &recorder, MANAGEMENT, true)?,
             tenant: endpoints(&access, &recorder, MAIN_TENANT, selection.tenant || selection.nodes)?,
             sleeper: endpoints(&access, &recorder, SLEEPER, selection.sleep || selection.autonomy)?,
+            has_standby: selection.standby,
             recorder,
             rng: SeededRng::new(seed),
             last_number: AtomicU64::new(0),
@@ -215,7 +220,7 @@ impl Workloads {
     }
 
     async fn create_tenant(&self, name: &str, flag: &str, value: &str) -> Result<()> {
-        let args = [
+        let mut args = vec![
             "create",
             name,
             "--project",
@@ -226,6 +231,9 @@ impl Workloads {
             flag,
             value,
         ];
+        if name == MAIN_TENANT && self.context.has_standby {
+            args.push("--standby");
+        }
         self.access.hanse(&args).await.map(drop)
     }
 
@@ -269,14 +277,19 @@ impl Workloads {
         Ok(region.to_owned())
     }
 
-    /// Waits until the management API and the main tenant cluster accept writes through every region.
+    /// Waits until the management API and the main tenant cluster accept writes through every region. That tenant
+    /// cluster must also have finished any move, and have a ready standby if it asks for one.
     ///
     /// # Errors
     ///
-    /// Returns the last failure if that takes longer than `timeout`.
+    /// Returns the last failure if either takes longer than `timeout`.
     pub async fn wait_until_serving(&self, timeout: Duration) -> Result<()> {
         let endpoints = [self.context.management.clone(), self.context.tenant.clone()].concat();
-        eventually_within("writes through every region", timeout, || probe_all(&endpoints)).await
+        eventually_within("writes through every region", timeout, || probe_all(&endpoints)).await?;
+        eventually_within("the tenant's hosts", timeout, || {
+            final_state::check_hosts(&self.context)
+        })
+        .await
     }
 
     pub(crate) async fn stop_clients(&mut self) -> Result<()> {

@@ -24,6 +24,7 @@ const NOTHING: Selection = Selection {
     sleep: false,
     nodes: false,
     autonomy: false,
+    standby: false,
 };
 const MANAGEMENT: Selection = Selection {
     management: true,
