@@ -260,6 +260,43 @@ impl Installation {
         Ok(format!("hanse_{name}_{}", self.project()))
     }
 
+    /// Waits until `tenant` has a ready standby, and returns the name of the connected cluster that runs it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error on timeout.
+    pub fn wait_for_standby(&self, tenant: &str) -> Result<String> {
+        eventually("a ready standby", || {
+            let status = self.json(&["get", tenant])?["status"].take();
+            let standby = &status["placement"]["standby"];
+            let cluster = standby["cluster"].as_str().filter(|_| standby["ready"] == true);
+            cluster.map(str::to_owned).with_context(|| status.to_string())
+        })
+    }
+
+    /// Turns failover on again for `tenant`, after [`Self::disable_failover`]. Waits until its `standby` has been
+    /// promoted and has another standby.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error on timeout, or if the tenant failed over in another way.
+    pub fn allow_promotion(&self, tenant: &str, standby: &str) -> Result<()> {
+        self.hanse("placement-policy create failover --failover=true")?;
+        self.hanse(&["update", tenant, "--placement-policy=failover", "--yes", "--no-wait"])?;
+
+        let placement = eventually("the promotion, and a new standby", || {
+            let placement = self.json(&["get", tenant])?["status"]["placement"].take();
+            let has_standby = placement["standby"]["ready"] == true;
+            ensure!(placement["cluster"] == standby && has_standby, "{placement}");
+            Ok(placement)
+        })?;
+
+        let last = placement["history"].as_array().and_then(|history| history.last());
+        let is_promotion = last.is_some_and(|change| change["reason"] == "Failover" && change["promoted"] == true);
+        ensure!(is_promotion, "{placement}");
+        Ok(())
+    }
+
     /// Turns off failover in the project, for a test in which a tenant must stay on a host that goes away.
     ///
     /// # Errors

@@ -1,7 +1,8 @@
 //! Kills the region of a tenant cluster, which must then serve from another region without a failed read, and moves it
-//! back under load.
+//! back without a failed request. Then it gets a standby, which serves when the region is killed again.
 
 use anyhow::{Context as _, Result, ensure};
+use hanse_chaos_tests::Watcher;
 use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use hanse_e2e::Installation;
@@ -10,6 +11,7 @@ use hanse_testkit::blocking::eventually;
 use http_body_util::BodyExt as _;
 use serde_json::Value;
 use std::time::Instant;
+use tokio::task::JoinHandle;
 
 /// Number of acknowledged writes before and after the move.
 const ACKS: usize = 20;
@@ -62,11 +64,26 @@ async fn read(client: kube::Client) -> Result<()> {
     }
 }
 
+/// Opens a watch, and returns the task that reads it to its end.
+async fn open_watch(client: &kube::Client) -> Result<JoinHandle<Result<()>>> {
+    let watch = get(client, &format!("{CONFIG_MAPS}?watch=1")).await?;
+    ensure!(watch.status() == 200, "{}", watch.status());
+    Ok(tokio::spawn(async move {
+        let ended = watch.into_body().collect().await;
+        ended.map(drop).context("the watch was aborted")
+    }))
+}
+
+/// Waits for `task`, which is `what`, and returns its result.
+async fn join(what: &str, task: JoinHandle<Result<()>>) -> Result<()> {
+    let joined = tokio::time::timeout(TIMEOUT, task).await;
+    joined.with_context(|| format!("{what} did not end"))??
+}
+
 /// Kills the agent of `us`, and then its whole region. No read may fail, and an open watch must end without an error.
 async fn kill_region_under_reads(installation: &Installation, context: &str) -> Result<()> {
     let client = installation.client(&format!("{context}_eu")).await?;
-    let watch = get(&client, &format!("{CONFIG_MAPS}?watch=1")).await?;
-    ensure!(watch.status() == 200, "{}", watch.status());
+    let watch = open_watch(&client).await?;
     let spawn_reads = || Vec::from_iter((0..READS).map(|_| tokio::spawn(read(client.clone()))));
 
     // The gateway has not noticed the silence yet, so it sends the first reads into the dead agent's session.
@@ -75,20 +92,66 @@ async fn kill_region_under_reads(installation: &Installation, context: &str) -> 
     installation.hanse("kill us")?;
     reads.extend(spawn_reads());
 
-    let ended = tokio::time::timeout(TIMEOUT, watch.into_body().collect()).await;
-    ended
-        .context("the watch did not end")?
-        .context("the watch was aborted")?;
+    join("the watch", watch).await?;
     for task in reads {
-        tokio::time::timeout(TIMEOUT, task)
-            .await
-            .context("a read did not end")???;
+        join("a read", task).await?;
     }
     Ok(())
 }
 
+/// Moves the tenant to `us`. No write may fail, an open watch must end without an error, and a resumed one must miss
+/// nothing.
+async fn move_under_load(installation: &Installation, context: &str) -> Result<()> {
+    let client = installation.client(context).await?;
+    let watch = open_watch(&client).await?;
+    let watcher = Watcher::start(client.clone()).await?;
+    let mut writes = tenant_writes(&client, "w");
+    writes.wait_for_acks(ACKS).await?;
+
+    let started = Instant::now();
+    installation.hanse("move work --to us")?;
+    writes.wait_for_acks(ACKS).await?;
+    writes.print_outage("tenant moved", started);
+    ensure!(writes.failures().is_empty(), "writes failed: {:#?}", writes.failures());
+
+    let acknowledged = writes.stop().await?;
+    let found = config_map_names(&client).await?;
+    check_no_lost_writes("writes during the move", &acknowledged, &found)?;
+    join("the watch", watch).await?;
+    watcher.check_seen_once(&acknowledged).await?;
+
+    let back = placement(installation)?;
+    let change = &back["history"][1];
+    ensure!(
+        back["cluster"] == "us" && change["reason"] == "Move" && change["promoted"] == true,
+        "{back}"
+    );
+    Ok(())
+}
+
+/// Adds a standby and kills `us`. Failover is off at first, so only the standby can answer.
+async fn lose_region_with_a_standby(installation: &Installation, context: &str) -> Result<()> {
+    installation.hanse("update work --standby")?;
+    let standby = installation.wait_for_standby("work")?;
+
+    kill_region_under_reads(installation, context).await?;
+    let through_eu = format!("{context}_eu");
+    eventually("a write through the standby", || {
+        installation.kubectl(&through_eu, "annotate --overwrite configmap w-0 standby=true")
+    })?;
+    installation.kubectl(&through_eu, "create namespace later")?;
+    let waiting = placement(installation)?;
+    ensure!(waiting["cluster"] == "us", "{waiting}");
+
+    installation.allow_promotion("work", &standby)?;
+    eventually("the controllers of the promoted host", || {
+        installation.kubectl(&through_eu, "get serviceaccount default --namespace later")
+    })?;
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tenant_fails_over_and_moves_back_without_losing_a_write() -> Result<()> {
+async fn tenant_fails_over_moves_back_and_is_served_by_its_standby() -> Result<()> {
     let installation = Installation::up()?;
     let context = installation.create_tenant("work", "us")?;
     for name in ["a", "b"] {
@@ -123,28 +186,17 @@ async fn tenant_fails_over_and_moves_back_without_losing_a_write() -> Result<()>
         "{unmoved}"
     );
 
-    let client = installation.client(&context).await?;
-    let mut writes = tenant_writes(&client, "w");
-    writes.wait_for_acks(ACKS).await?;
-    let started = Instant::now();
-    installation.hanse("move work --to us")?;
-    writes.wait_for_acks(ACKS).await?;
-    writes.print_outage("tenant moved", started);
-    let acknowledged = writes.stop().await?;
-    check_no_lost_writes(
-        "writes during the move",
-        &acknowledged,
-        &config_map_names(&client).await?,
-    )?;
-    let back = placement(&installation)?;
-    ensure!(
-        back["cluster"] == "us" && back["history"][1]["reason"] == "Move",
-        "{back}"
-    );
+    move_under_load(&installation, &context).await?;
     ensure!(
         objects(&installation, &context)? == before,
         "the move changed the objects"
     );
     wait_for_no_processes(&installation, host)?;
+
+    lose_region_with_a_standby(&installation, &context).await?;
+    ensure!(
+        objects(&installation, &context)? == before,
+        "the promotion changed the objects"
+    );
     installation.finish()
 }
