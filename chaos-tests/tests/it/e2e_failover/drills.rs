@@ -70,7 +70,8 @@ fn check_failback(installation: &Installation, context: &str) -> Result<()> {
         let tenant = installation.json("get work")?;
         let change = &tenant["status"]["placement"]["history"][1];
         ensure!(change["failback"] == true && change["to"] == "us", "{tenant}");
-        ensure!(change["readyAt"].is_string(), "{tenant}");
+        let has_left = tenant["status"]["placement"]["leavingCluster"].is_null();
+        ensure!(change["promoted"] == true && has_left, "{tenant}");
         installation.kubectl(context, "get configmap drained")
     })?;
     installation.hanse("update work --placement-policy=").map(drop)
