@@ -1,7 +1,8 @@
-//! Lost agents, partitioned servers, drains and drills.
+//! Lost agents, partitioned servers, standbys, drains and drills.
 
 mod agent_loss;
 mod drills;
 mod server_partition;
 mod staleness;
+mod standby;
 mod tenant_health;
