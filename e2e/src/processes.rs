@@ -37,6 +37,17 @@ impl Process {
         kill_process(pid, Signal::KILL).with_context(|| format!("kill -9 {}", self.pid))?;
         blocking::eventually(&format!("process {} to exit", self.pid), || !self.is_alive())
     }
+
+    /// Sends SIGSTOP. The process's connections stay open, so its peers notice only its silence.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process has exited.
+    pub fn pause(&self) -> Result<()> {
+        ensure!(self.is_alive(), "process {} has already exited", self.pid);
+        let pid = Pid::from_raw(self.pid).ok_or_else(|| anyhow!("invalid PID"))?;
+        kill_process(pid, Signal::STOP).with_context(|| format!("kill -STOP {}", self.pid))
+    }
 }
 
 /// A child process that is killed when this is dropped.

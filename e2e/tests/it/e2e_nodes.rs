@@ -7,6 +7,7 @@ mod machine;
 mod mirror;
 mod networks;
 mod rotation;
+mod standby;
 mod stock_os;
 
 use anyhow::{Context as _, Result, ensure};
