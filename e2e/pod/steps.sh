@@ -9,7 +9,8 @@ shopt -s inherit_errexit nullglob
 steps=(start_home install_hanse delegate start_cloud run_gpu_job rotate_credentials share_traffic delete_agents
   kill_agents delete_replicas kill_replica add_machine_host compare_startup fail_over_to_process move_back drain_host
   miss_image upgrade reject_arguments deny_egress enforce_policy use_host_name sleep_and_wake restore restore_backup
-  clone undelete change_owner enforce_quota run_out_of_memory start_lab move_to_lab lose_cluster delete_tenant)
+  clone undelete change_owner enforce_quota run_out_of_memory start_lab add_standby move_to_lab lose_cluster
+  delete_tenant)
 
 fail() { echo "error: $*" >&2 && return 1; }
 
@@ -511,7 +512,7 @@ fail_over_to_process() {
 }
 
 move_back() {
-  hanse move train --to local-eu
+  without_failures hanse move train --to local-eu
   runs_on local-eu pod
   wait_for_replicas
   hanse cluster remove machine --keep-agent --yes
@@ -519,20 +520,47 @@ move_back() {
 
 start_lab() { start_cluster lab; }
 
-move_to_lab() {
+# standby_on CLUSTER
+standby_on() {
+  eventually matches "^$1 true$" field train '{.status.placement.standby.cluster} {.status.placement.standby.ready}'
+}
+
+# Prints which cluster has the pods that lead the controller manager and the scheduler.
+leading_clusters() {
+  local lease holder
+  for lease in kube-controller-manager kube-scheduler; do
+    holder=$(train -n kube-system get lease $lease -o jsonpath='{.spec.holderIdentity}')
+    if host_of train get "pod/${holder%_*}" &>/dev/null; then echo -n 'home '; else echo -n 'lab '; fi
+  done
+}
+
+# With only one allowed region, the standby runs on another host of that region.
+add_standby() {
   on lab hanse cluster add lab --region eu --set "pod.kubernetesVersions=$(kubernetes_versions)"
-  hanse move train --to lab
+  hanse placement-policy create standby --allowed-regions eu --standby
+  eventually hanse update train --placement-policy standby --yes
+  standby_on lab
+  matches '^home home $' leading_clusters
+}
+
+# The move promotes the standby, and the previous host gets the next one.
+move_to_lab() {
+  without_failures hanse move train --to lab
   runs_on lab pod
+  standby_on local-eu
+  matches '^lab lab $' leading_clusters
 }
 
 lose_cluster() {
   train create configmap last-write
   cluster stop lab
   runs_on local-eu pod
+  matches '^true$' field train '{.status.placement.history[-1:].promoted}'
+  eventually matches '^home home $' leading_clusters
   train get configmap last-write
   wait_for_replicas
   matches 'Failover +lab +local-eu' hanse get train >failover
-  figure "downtime after the loss of the cluster: $(awk '{ print $5 }' failover)"
+  figure "promotion after the loss of the cluster: $(awk '{ print $5 }' failover)"
 }
 
 delete_tenant() {
