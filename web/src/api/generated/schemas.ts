@@ -3860,6 +3860,11 @@ export interface components {
                 /** @description True if the tenant cluster has no host cluster. Not supported in this version. */
                 standalone?: boolean;
                 /**
+                 * @description If true, a second API server runs in another region, and answers while the host is lost. If only one region is
+                 *     allowed, it runs on another host there. The default is that of the placement policy, or else false.
+                 */
+                standby?: boolean;
+                /**
                  * @description Class of the first store group. `Regional` keeps the objects in one region, where writes are faster. The default
                  *     is `MultiRegion`, unless the project has a residency.
                  * @enum {string}
@@ -4023,6 +4028,11 @@ export interface components {
                              * @description Number of simulated nodes, which run no containers, up to 1000. The project has a default and a ceiling.
                              */
                             simulatedNodes?: string;
+                            /**
+                             * @description If true, a second API server runs in another region, and answers while the host is lost. If only one region is
+                             *     allowed, it runs on another host there. The default is that of the placement policy, or else false.
+                             */
+                            standby?: string;
                             /**
                              * @description Class of the first store group. `Regional` keeps the objects in one region, where writes are faster. The default
                              *     is `MultiRegion`, unless the project has a residency.
@@ -4383,7 +4393,7 @@ export interface components {
                     history?: {
                         /** @description True if the tenant cluster was asleep, so that it was only reassigned. */
                         asleep?: boolean;
-                        /** @description Host epoch that began with this change. */
+                        /** @description Host epoch of the new host. */
                         epoch?: number;
                         /** @description True if no user asked for this move, which returned the tenant cluster to its requested region. */
                         failback?: boolean;
@@ -4403,6 +4413,8 @@ export interface components {
                          * @description Time of the change.
                          */
                         movedAt?: string;
+                        /** @description True if the new host was the standby, so that no API server had to start. */
+                        promoted?: boolean;
                         /**
                          * Format: date-time
                          * @description Time at which the control plane was ready on the new host. It is absent until then, and if it was asleep.
@@ -4413,17 +4425,44 @@ export interface components {
                          * @enum {string}
                          */
                         reason?: "Failover" | "Move" | "Drain";
-                        /** @description True if this failover undid a move or a drain. */
-                        rollback?: boolean;
                         /** @description New connected cluster. */
                         to?: string;
                         /** @description Region of the new cluster. */
                         toRegion?: string;
                     }[];
+                    /** @description Connected cluster that gets no new requests and finishes its last ones: the previous host or a former standby. */
+                    leavingCluster?: string;
                     /** @description Region of that cluster. */
                     region?: string;
                     /** @description Connected cluster to which a user has asked to move it. It is cleared when the move is made or rejected. */
                     requestedCluster?: string;
+                    /** @description The second API server: the standby that the spec asks for, or the target of a move in progress. */
+                    standby?: {
+                        /** @description Connected cluster that runs it. */
+                        cluster?: string;
+                        /**
+                         * Format: date-time
+                         * @description Time since which its cluster has been trying to make it ready, or to give it new settings or keys. If that
+                         *     lasts, it is replaced.
+                         */
+                        failingSince?: string;
+                        /** @description True if it gets the requests while the host does not respond. A failed probe alone does not end that. */
+                        ready?: boolean;
+                        /** @description Region of that cluster. */
+                        region?: string;
+                    };
+                    /** @description The latest hosts on which a standby did not run, oldest first. They are avoided for a while. */
+                    standbyFailures?: {
+                        /** @description Connected cluster that it was to run on. */
+                        cluster?: string;
+                        /** @description What went wrong. */
+                        message?: string;
+                        /**
+                         * Format: date-time
+                         * @description Time at which it was removed.
+                         */
+                        time?: string;
+                    }[];
                 };
                 /** @description Address range of pods. It is recorded once private nodes are enabled, and never changes. */
                 podCIDR?: string;
@@ -4961,6 +5000,11 @@ export interface components {
                              */
                             simulatedNodes?: string;
                             /**
+                             * @description If true, a second API server runs in another region, and answers while the host is lost. If only one region is
+                             *     allowed, it runs on another host there. The default is that of the placement policy, or else false.
+                             */
+                            standby?: string;
+                            /**
                              * @description Class of the first store group. `Regional` keeps the objects in one region, where writes are faster. The default
                              *     is `MultiRegion`, unless the project has a residency.
                              */
@@ -5239,6 +5283,11 @@ export interface components {
                              */
                             simulatedNodes?: string;
                             /**
+                             * @description If true, a second API server runs in another region, and answers while the host is lost. If only one region is
+                             *     allowed, it runs on another host there. The default is that of the placement policy, or else false.
+                             */
+                            standby?: string;
+                            /**
                              * @description Class of the first store group. `Regional` keeps the objects in one region, where writes are faster. The default
                              *     is `MultiRegion`, unless the project has a residency.
                              */
@@ -5467,6 +5516,11 @@ export interface components {
                                  * @description Number of simulated nodes, which run no containers, up to 1000. The project has a default and a ceiling.
                                  */
                                 simulatedNodes?: string;
+                                /**
+                                 * @description If true, a second API server runs in another region, and answers while the host is lost. If only one region is
+                                 *     allowed, it runs on another host there. The default is that of the placement policy, or else false.
+                                 */
+                                standby?: string;
                                 /**
                                  * @description Class of the first store group. `Regional` keeps the objects in one region, where writes are faster. The default
                                  *     is `MultiRegion`, unless the project has a residency.
@@ -6288,7 +6342,7 @@ export interface components {
                 failback?: {
                     /** @description Seconds for which a host in the region must be connected first, from 3 to 86400. The default is 300. */
                     afterSeconds?: number;
-                    /** @description True if the tenant cluster returns, which restarts its control plane. The default is true. */
+                    /** @description True if the tenant cluster returns, as in a requested move. The default is true. */
                     enabled?: boolean;
                 };
                 /** @description What happens when the host becomes unreachable, or cannot run the control plane. */
@@ -6298,11 +6352,13 @@ export interface components {
                      *     `helm` runtime. A control plane that fails on a reachable host gets this time too, but at least 60 seconds.
                      */
                     afterSeconds?: number;
-                    /** @description True if the tenant cluster restarts on another connected cluster. The default is true. */
+                    /** @description True if the tenant cluster gets another host. The default is true. */
                     enabled?: boolean;
                 };
                 /** @description Regions to try first, in this order. */
                 preferredRegions?: string[];
+                /** @description True if each tenant cluster gets a standby API server, unless it sets `spec.standby`. The default is false. */
+                standby?: boolean;
             };
             /** @description Observed state. */
             status?: Record<string, unknown>;
