@@ -1,5 +1,6 @@
 //! Tenant clusters and spaces: their definitions, templates, sleep, upgrades and deletion.
 
+pub mod availability;
 pub mod config;
 pub mod cut_off;
 pub mod definition;
