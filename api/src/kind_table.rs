@@ -141,6 +141,13 @@ macro_rules! with_kinds { ($expand:ident) => { $expand! {
     /// How long the installation has run.
     UPTIMES: server_written(fleet::uptime::Uptime) = internal("Uptime", "uptimes",
         Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
+    /// The outages and monthly totals of each tenant cluster. Served only as a subresource.
+    AVAILABILITY_RECORDS: server_written(tenants::availability::AvailabilityRecord) =
+        internal("AvailabilityRecord", "availabilityrecords",
+        Internal { namespaced: true, audit: Audit::Never, subjects: Subjects::None, sealed: false });
+    /// The periods without a quorum or an observer that each registry has recorded.
+    INCIDENT_LOGS: server_written(tenants::availability::IncidentLog) = internal("IncidentLog", "incidentlogs",
+        Internal { namespaced: false, audit: Audit::Never, subjects: Subjects::None, sealed: false });
     /// Latest report about each tenant cluster's nodes and pending pods.
     NODE_OBSERVATIONS: server_written(nodes::report::NodeObservation) = internal("NodeObservation", "nodeobservations",
         Internal { namespaced: true, audit: Audit::Requests, subjects: Subjects::None, sealed: false });

@@ -17,12 +17,14 @@ use hanse_api::fleet::{
     AgentKey, Cluster, PlacementPolicy, Region, RegionLease, RevokedKey, Server, TenantStore, TenantStoreSpec,
 };
 use hanse_api::kinds::{
-    AGENT_KEYS, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, INTENT_RECORDS, INTENTS,
-    KUBERNETES_VERSIONS, NODE_CLAIMS, NODE_PROVIDERS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES,
-    REGIONAL_REGISTRIES, REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES, SPACE_TEMPLATES, STORE_GROUP_IDS,
-    STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    AGENT_KEYS, APP_INSTANCES, APPS, AVAILABILITY_RECORDS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS,
+    INCIDENT_LOGS, INTENT_RECORDS, INTENTS, KUBERNETES_VERSIONS, NODE_CLAIMS, NODE_PROVIDERS, OBSERVATIONS,
+    PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONAL_REGISTRIES, REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES,
+    SPACE_TEMPLATES, STORE_GROUP_IDS, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::availability::{AvailabilityRecord, IncidentLog};
 use hanse_api::tenants::config::{SharedConfig, TenantConfig};
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::host_name::TenantDomain;
@@ -146,6 +148,10 @@ pub struct ManagementCache {
     pub revoked_keys: KindCache<RevokedKey>,
     /// Placement policies.
     pub policies: KindCache<PlacementPolicy>,
+    /// Availability records of tenant clusters.
+    pub(crate) availability: KindCache<AvailabilityRecord>,
+    /// Incident logs of this registry, and in the management group also those of the regions.
+    pub(crate) incident_logs: KindCache<IncidentLog>,
     pub(crate) node_kinds: NodeKinds,
     /// The catalog of Kubernetes versions.
     pub versions: KindCache<KubernetesVersion>,
@@ -643,6 +649,15 @@ impl Cache for ManagementCache {
             })
             .store(CLUSTER_ROLE_TEMPLATES, |c| &mut c.roles, |key| Change::Role(key.name))
             .store(CLUSTER_ACCESSES, |c| &mut c.accesses, |key| Change::Role(key.name))
+            // Their only writer waits for its own commits, so nothing needs to be notified.
+            .on(AVAILABILITY_RECORDS, |c, delta| {
+                c.availability.apply(delta);
+                None::<Change>
+            })
+            .on(INCIDENT_LOGS, |c, delta| {
+                c.incident_logs.apply(delta);
+                None::<Change>
+            })
             .on(KUBERNETES_VERSIONS, Self::apply_version)
             .store(PLACEMENT_POLICIES, |c| &mut c.policies, |key| Change::Policy(key.name))
             .store(

@@ -8,6 +8,7 @@
 //! - [`placement`]: chooses, fences and replaces the host of each tenant cluster.
 //! - `store_groups`: the default store groups, and the moves of key spaces between groups.
 //! - `sync`: delegates tenant clusters to regional registries, and copies objects in both directions.
+//! - `availability`: records the outages of tenant clusters.
 //! - [`agents`]: the enrolment, health, reports and intents of agents.
 //! - [`servers`]: the initial objects, joining and key rotation.
 //! - [`spaces`], [`apps`]: the controllers of spaces and app instances.
@@ -19,6 +20,7 @@ pub mod agents;
 pub mod app_cache;
 pub mod apps;
 pub mod audit;
+mod availability;
 pub mod cache;
 pub mod coordinator;
 pub mod expiry;
@@ -41,6 +43,7 @@ mod testing;
 pub use agents::enrolment::enrol;
 pub use agents::reports::Reports;
 pub use apps::Apps;
+pub use availability::{QuorumView, ReadQuorums};
 pub use coordinator::ControllerStatus;
 pub use expiry::Expiry;
 pub use garbage_collector::{ApiServer, GarbageCollector};

@@ -19,6 +19,7 @@ use crate::agents::key_audit::KeyAudit;
 use crate::agents::liveness::track_sessions;
 use crate::agents::reports::Reports;
 use crate::agents::{AgentHealth, AgentUpgrades, IntentCompiler};
+use crate::availability::ReadQuorums;
 use crate::cache::ManagementCache;
 use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, LostServers, SharedTenures};
 use crate::metrics::{LifecycleMetrics, controller_families, fleet_families};
@@ -44,6 +45,8 @@ pub struct RegionsDeps {
     pub server: String,
     /// Tells whose leases to take over before they expire.
     pub lost_servers: LostServers,
+    /// Tells which groups have no quorum.
+    pub quorums: ReadQuorums,
     /// URL at which clients reach the installation.
     pub external_url: String,
     /// Domain of the tenant clusters' host names.
@@ -124,6 +127,8 @@ impl Regions {
         let clock = &deps.clock;
         let rng = &deps.rng;
         let supervisor = &deps.supervisor;
+        crate::availability::register(&mut manager, &cache, deps.quorums, &deps.metrics, clock, supervisor);
+
         let reports = Reports::new(objects.clone(), Arc::clone(&cache), Arc::clone(clock), Arc::clone(rng));
         let regions = Self {
             objects: objects.clone(),

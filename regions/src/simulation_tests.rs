@@ -482,7 +482,8 @@ async fn agent_loss_is_reported_but_a_short_disconnect_is_not() {
     sim.agents.insert("us".into(), agent);
     sim.cluster_online("us");
     sim.run_until_quiet().await;
-    assert_eq!(sim.writes(), writes, "a short disconnection must not cause writes");
+    assert_eq!(sim.writes(), writes + 2, "only its start and its end are recorded");
+    assert_eq!(sim.availability("demo").await.outages.len(), 1);
 
     sim.cluster_offline("us");
     sim.advance(Duration::from_secs(11)).await;

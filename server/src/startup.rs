@@ -1,6 +1,7 @@
 //! Starts a server's components in order, runs them until a signal or a failure, and shuts them down in order.
 
 mod controllers;
+mod quorums;
 pub mod simulated;
 
 use crate::admin_etcd;

@@ -32,6 +32,12 @@ impl Timestamp {
         )
     }
 
+    /// Subtracts a duration, saturating at the minimum timestamp.
+    pub fn minus(self, duration: Duration) -> Self {
+        let millis = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
+        Self(self.0.saturating_sub(millis))
+    }
+
     /// Formats the timestamp like Kubernetes' `metav1.MicroTime`.
     pub fn to_micro_time(self) -> String {
         let millis = self.0.rem_euclid(1000);

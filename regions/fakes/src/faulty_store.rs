@@ -222,9 +222,9 @@ fn writes(txn: &pb::TxnRequest) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-/// Returns true if `txn` writes anything other than leases, which are written on a timer.
+/// Returns true if `txn` writes anything other than leases and incident logs, which are written on a timer.
 fn changes_objects(txn: &pb::TxnRequest) -> bool {
-    writes(txn).any(|(key, _)| !is_of(key, "regionleases"))
+    writes(txn).any(|(key, _)| !is_of(key, "regionleases") && !is_of(key, "incidentlogs"))
 }
 
 #[async_trait]

@@ -88,6 +88,7 @@ pub(super) const KINDS: &[Kind] = &[
     kind(kinds::QUOTA_ACCOUNTS, Owner::SameName, Rule::Up),
     kind(kinds::NODE_POOL_SETS, Owner::SameName, Rule::Up),
     kind(kinds::NODE_OBSERVATIONS, Owner::SameName, Rule::Up),
+    kind(kinds::AVAILABILITY_RECORDS, Owner::SameName, Rule::Up),
     kind(kinds::NODE_ENVIRONMENTS, Owner::Reference, Rule::Split(Split::Environment)),
     kind(kinds::NODE_CLAIMS, Owner::Reference, Rule::Split(Split::Claim)),
     kind(kinds::NODE_CREDENTIALS, Owner::UidInName(0), Rule::Split(Split::Credential)),
@@ -109,6 +110,7 @@ pub(super) const KINDS: &[Kind] = &[
     kind(kinds::PROJECTS, Owner::Fleet, Rule::Down),
     kind(kinds::ALLOTMENTS, Owner::Allowance, Rule::Down),
     kind(kinds::ALLOWANCE_REPORTS, Owner::Allowance, Rule::Up),
+    kind(kinds::INCIDENT_LOGS, Owner::Allowance, Rule::Up),
     kind(kinds::EVENTS, Owner::Fleet, Rule::Event),
     kind(kinds::CLAIM_RECEIPTS, Owner::Reference, Rule::Receipt),
 ];

@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::fleet::intent::{AgentReport, ApplyResult, Intent, Runtime, TenantReport, TenantState, UpgradeStage};
+use hanse_api::fleet::store_group::BUILT_IN_ID;
 use hanse_api::fleet::{Cluster, HostRole, Region, RegionLease, ServerSpec, TenantStore};
 use hanse_api::kinds::{
     CLUSTERS, KindName, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
@@ -15,6 +16,7 @@ use hanse_api::kinds::{
 use hanse_api::meta::Object;
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::availability::{AvailabilityRecord, AvailabilityReport, IncidentLog};
 use hanse_base::clock::testing::ManualClock;
 use hanse_base::clock::{Clock, SharedClock};
 use hanse_base::rng::{SeededRng, SharedRng};
@@ -34,6 +36,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::{NoApiServer, START, tenant_ref, vci};
+use crate::QuorumView;
 use crate::servers::bootstrap::{ClusterSeed, Seed, bootstrap};
 use crate::service::{Regions, RegionsDeps};
 use hanse_fakes::{Cloud, FaultyStore, LinkState};
@@ -423,8 +426,13 @@ impl Simulation {
         hanse_quota::register(&mut manager);
         let audited = objects.with_author(crate::audit::server_author(server, &self.shared, &self.rng));
         let lost = Arc::clone(&self.lost_servers);
+        let replica = Arc::clone(tenants);
         let deps = RegionsDeps {
             lost_servers: Box::new(move || lost.lock().iter().cloned().collect()),
+            quorums: Arc::new(move || QuorumView {
+                leaderless_for: [(BUILT_IN_ID, (!replica.has_leader()).then_some(Duration::ZERO))].into(),
+                rejects_credentials: false,
+            }),
             external_url: "https://hanse.example".into(),
             tenant_domain: None,
             inspector: hanse_nodes::Inspector {
@@ -616,7 +624,7 @@ impl Simulation {
             .collect()
     }
 
-    /// Returns the number of commits that changed anything other than leases.
+    /// Returns the number of commits that changed anything other than leases and incident logs.
     pub(crate) fn writes(&self) -> u64 {
         self.writes.load(Ordering::Relaxed)
     }
@@ -641,6 +649,15 @@ impl Simulation {
 
     pub(crate) async fn store(&self, name: &str) -> Option<TenantStore> {
         self.get(TENANT_STORES, &tenant_ref(name)).await.map(|(store, _)| store)
+    }
+
+    /// Returns the availability of a tenant cluster that has been ready, as the gateway would.
+    pub(crate) async fn availability(&self, name: &str) -> AvailabilityReport {
+        let records = self.objects.api::<AvailabilityRecord>().within("p-default");
+        let record = records.get(name).await.unwrap().object.spec;
+        let logs = self.objects.api::<IncidentLog>();
+        let log = logs.get(&record.situation().log).await.unwrap().object.spec;
+        record.into_report(&log, self.clock.wall())
     }
 
     pub(crate) async fn cluster(&self, name: &str) -> Cluster {

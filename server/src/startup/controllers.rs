@@ -122,6 +122,7 @@ impl Startup<'_> {
         let deps = RegionsDeps {
             registries: self.registries.clone(),
             lost_servers: Box::new(move || node.lost_members()),
+            quorums: super::quorums::reader(self.node, &shared.gateway, manager.registry().is_some()),
             external_url: self.config.gateway.external_url.clone(),
             tenant_domain: self.config.gateway.tenant_domain.clone(),
             server: self.config.name.clone(),

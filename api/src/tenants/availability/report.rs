@@ -85,7 +85,7 @@ pub struct Outage {
     pub end: Option<Timestamp>,
     /// Its length so far in seconds.
     pub seconds: f64,
-    /// What began it.
+    /// Its cause. If it had several, this is the one that lasted longest.
     pub cause: OutageCause,
     /// Connected cluster that was lost, or that hosted the tenant cluster. Empty if the cause is not in a host.
     #[serde(skip_serializing_if = "is_default")]
