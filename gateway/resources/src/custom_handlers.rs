@@ -15,7 +15,7 @@ use crate::kinds::nodes::{token, views};
 use crate::kinds::services::{cost, snapshot_restore};
 use crate::kinds::special::ALL;
 use crate::kinds::tenants::deleted_virtual_cluster::{is_restore, restore};
-use crate::kinds::tenants::{force_deletion, template_preview, unblock};
+use crate::kinds::tenants::{availability, force_deletion, template_preview, unblock};
 use crate::request::{ManagementRequest, SpecialRequest};
 use crate::request_schemas::Empty;
 use hanse_api::access::Principal;
@@ -70,6 +70,7 @@ fn is_loft_subresource(info: &RequestInfo) -> bool {
         ],
         "virtualclusterinstances" => &[
             "accesskey",
+            "availability",
             "deletionplan",
             "forcedeletion",
             "kubeconfig",
@@ -176,6 +177,7 @@ async fn authorize(context: &Context, principal: &Principal, info: &RequestInfo)
 
     let (verb, kind) = match (info.resource.as_str(), info.subresource.as_str()) {
         ("virtualclusterinstances", "move" | "restore" | "unblock") => ("update", tenants),
+        ("virtualclusterinstances", "availability") => ("get", tenants),
         ("virtualclusterinstances", "deletionplan") => ("delete", tenants),
         ("virtualclusterinstances", subresource @ force_deletion::SUBRESOURCE) => {
             if info.verb != "create" {
@@ -207,6 +209,7 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<
     let route = [&info.resource, &info.subresource, &info.verb].map(String::as_str);
     let response: Pin<Box<dyn Future<Output = ApiResult<Value>> + Send + '_>> = match route {
         ["virtualclusterinstances", "accesskey", "get"] => Box::pin(credentials::instance_key(context, request)),
+        ["virtualclusterinstances", "availability", "get"] => Box::pin(availability::get(context, request)),
         ["virtualclusterinstances", "deletionplan", "get"] => Box::pin(deletion_plan(context, request)),
         ["virtualclusterinstances", "forcedeletion", "create"] => Box::pin(force_deletion::create(context, request)),
         ["virtualclusterinstances", "kubeconfig", "create"] => Box::pin(credentials::kubeconfig(context, request)),

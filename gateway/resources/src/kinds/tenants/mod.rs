@@ -1,5 +1,6 @@
 //! Tenant clusters and spaces: their definitions, templates, sleep, upgrades and deletion.
 
+pub(crate) mod availability;
 pub(crate) mod deleted_virtual_cluster;
 pub(crate) mod deletion;
 pub(crate) mod external_tenant;

@@ -59,6 +59,7 @@ impl TypedKind for VirtualClusterInstances {
                 description: "Creates an access key that is scoped to this tenant cluster, or the registration token \
                     of an external one.",
             },
+            super::availability::AVAILABILITY,
             crate::kinds::confirmation::DELETION_PLAN,
             Subresource {
                 name: "forcedeletion",
