@@ -36,7 +36,7 @@ pub(crate) struct RotateArgs {
     timeout: Duration,
 }
 
-/// Options of `tenant credentials` and `encryption get`.
+/// Options of `tenant credentials`, `tenant availability` and `encryption get`.
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
     #[command(flatten)]

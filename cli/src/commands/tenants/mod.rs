@@ -1,5 +1,6 @@
 //! Commands for tenant clusters, spaces and templates.
 
+mod availability;
 pub(crate) mod connect;
 pub(crate) mod create;
 mod credentials;

@@ -1,8 +1,8 @@
 //! `hanse tenant`: the commands for tenant clusters. The everyday ones also work without the noun.
 
 use super::{
-    connect, create, credentials, delete, list, logs, move_tenant, revoke_credentials, share, sleep, unblock, undelete,
-    update, upgrade,
+    availability, connect, create, credentials, delete, list, logs, move_tenant, revoke_credentials, share, sleep,
+    unblock, undelete, update, upgrade,
 };
 use crate::app::App;
 use crate::commands::access::token;
@@ -16,6 +16,10 @@ use hanse_local::error::Result;
 pub(crate) enum TenantCommand {
     #[command(flatten)]
     Everyday(TenantVerb),
+    /// Show whether a tenant cluster was up: its availability in each month, and its outages with their causes
+    ///
+    /// Sleep, and time in which no server could observe it, count as neither up nor down. This does not wake it.
+    Availability(credentials::ShowArgs),
     /// List the Kubernetes versions that a project's tenant clusters can run
     Versions(upgrade::VersionsArgs),
     /// Delete an admission policy or a webhook configuration that keeps a tenant cluster from starting
@@ -85,6 +89,7 @@ pub(crate) enum TenantVerb {
 pub(crate) fn run(app: &App, command: TenantCommand) -> Result<()> {
     let verb = match command {
         TenantCommand::Everyday(verb) => verb,
+        TenantCommand::Availability(args) => return block_on(availability::show(app, &args)),
         TenantCommand::Versions(args) => return block_on(upgrade::versions(app, &args)),
         TenantCommand::Unblock(args) => return block_on(unblock::run(app, &args)),
         TenantCommand::RevokeCredentials(args) => return block_on(revoke_credentials::run(app, &args)),
