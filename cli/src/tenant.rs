@@ -39,6 +39,7 @@ pub(crate) fn phase(vci: &VirtualClusterInstance) -> &str {
         Phase::Ready => "Ready",
         Phase::Sleeping => "Sleeping",
         Phase::Failed => "Failed",
+        Phase::Unknown => "Unknown",
     }
 }
 

@@ -94,7 +94,13 @@ pub(crate) fn fleet_families(cache: &ManagementCache) -> Vec<MetricFamily> {
         "Number of tenant clusters in the installation, by phase.",
         &["phase"],
     );
-    for phase in [Phase::Pending, Phase::Ready, Phase::Sleeping, Phase::Failed] {
+    for phase in [
+        Phase::Pending,
+        Phase::Ready,
+        Phase::Sleeping,
+        Phase::Failed,
+        Phase::Unknown,
+    ] {
         let in_phase = cache
             .tenants
             .iter()

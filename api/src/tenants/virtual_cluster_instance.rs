@@ -124,6 +124,8 @@ pub enum Phase {
     Sleeping,
     /// The cluster has failed and needs manual intervention.
     Failed,
+    /// The region that runs the cluster is cut off, so its state is not known.
+    Unknown,
 }
 
 /// Returns the custom roles that the access rules of a tenant cluster and of its definition refer to, without invalid

@@ -445,6 +445,8 @@ async fn group_without_a_replica_is_repaired_from_its_scheduled_backup() -> Resu
 fn lose_eu_and_join(site: &Installation) -> Result<JoiningServer> {
     step(site, "kill eu")?;
     wait_for_group(site, "no contact", |status| status["cutOffSince"].is_string())?;
+    site.wait_for("hanse list | grep '^bank .*Unknown'")?;
+    site.wait_for("hanse tenant availability bank | grep '^bank is unobserved'")?;
     site.wait_for("(hanse doctor || true) | grep 'agents .*hanse region replace eu'")?;
     let output = step(site, "region replace eu --yes")?;
     ensure!(

@@ -554,6 +554,51 @@ async fn region_adds_and_promotes_a_standby_on_its_second_host() {
 }
 
 #[tokio::test]
+async fn tenant_of_a_silent_region_is_unknown_until_the_region_says_what_happened() {
+    use hanse_api::tenants::Phase;
+    use hanse_api::tenants::availability::{AvailabilityState, OutageCause};
+    use hanse_api::{ConditionStatus, Conditions as _};
+
+    let mut sim = upgraded().await;
+    sim.disable_failover().await;
+    request(&sim, "target", "eu-local").await;
+    sim.advance(Duration::from_secs(20)).await;
+    sim.start_registry("eu", LOCAL);
+    let id = sim.store("shop").await.unwrap().spec.tenant;
+    let hosts = sim.nodes["eu-1"].regions.hosts().clone();
+    sim.until("the handover", |_| hosts.registry_of(&id).is_some()).await;
+    sim.advance(Duration::from_secs(10)).await;
+    let earlier = sim.availability("shop").await.outages.len();
+
+    sim.set_link("eu", LinkState::Partitioned);
+    sim.advance(Duration::from_secs(40)).await;
+    let status = sim.vci("shop").await.unwrap().status;
+    assert_eq!((status.phase, status.online), (Phase::Unknown, false));
+    assert_eq!(
+        status.conditions.find("Ready").unwrap().status,
+        ConditionStatus::Unknown
+    );
+    assert_eq!(sim.availability("shop").await.state, AvailabilityState::Unobserved);
+
+    let agent = Arc::clone(&sim.agents["eu"]);
+    sim.cluster_offline("eu");
+    sim.advance(Duration::from_secs(5)).await;
+    sim.agents.insert("eu".into(), agent);
+    sim.cluster_online("eu");
+    sim.set_link("eu", LinkState::Open);
+    sim.advance(Duration::from_secs(20)).await;
+
+    assert_eq!(sim.vci("shop").await.unwrap().status.phase, Phase::Ready);
+    let report = sim.availability("shop").await;
+    assert_eq!(
+        (report.state, report.outages.len()),
+        (AvailabilityState::Up, earlier + 1)
+    );
+    assert_eq!(report.outages[0].cause, OutageCause::HostLost);
+    assert!(report.unobserved.is_empty(), "{report:#?}");
+}
+
+#[tokio::test]
 async fn regional_tenant_takes_a_patch_in_its_batch_or_at_the_deadline_while_cut_off() {
     use hanse_api::kinds::KUBERNETES_VERSIONS;
     use hanse_api::tenants::VirtualClusterInstance;

@@ -4,21 +4,25 @@
 //! generation.
 
 use async_trait::async_trait;
-use hanse_api::Timestamp;
 use hanse_api::access::holders::CredentialsChange;
 use hanse_api::event::Notice;
 use hanse_api::fleet::{Delegation, StoreGroup, TenantStore};
 use hanse_api::kinds::{REGIONAL_REGISTRIES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::home;
 use hanse_api::tenants::request::TenantRequest;
+use hanse_api::tenants::{Phase, VirtualClusterInstance};
+use hanse_api::{Condition, Conditions as _, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 use hanse_state::objects::Op;
 
 use crate::cache::{Change, ManagementCache};
 use crate::store_groups::choice::{may_use, project_of};
+use crate::tenants::conditions::{ONLINE, READY, SUMMARY};
+
+/// Reason in the status of a tenant cluster whose region is cut off.
+const REGION_CUT_OFF: &str = "RegionCutOff";
 
 pub(super) struct Delegations;
 
@@ -121,15 +125,34 @@ fn plan_change(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Opti
     Some(Plan::one(reason, step))
 }
 
+/// Withdraws what the copy of a status claims about a tenant cluster whose region is cut off. The sync replaces the copy
+/// when the region returns.
+fn mark_unknown(tenant: &mut VirtualClusterInstance, since: Timestamp, now: Timestamp) {
+    let status = &mut tenant.status;
+    let region = &status.store.region;
+    let message = format!(
+        "region {region} has been cut off since {since}, and may still run this tenant cluster; if the region is gone, \
+         run `hanse region replace {region}`"
+    );
+
+    for kind in [READY, ONLINE, SUMMARY] {
+        let condition = Condition::unknown(kind, REGION_CUT_OFF, &message);
+        status.conditions.set(condition, tenant.metadata.generation, now);
+    }
+    status.phase = Phase::Unknown;
+    status.online = false;
+    status.reason = REGION_CUT_OFF.to_owned();
+    status.message = message;
+}
+
 /// Returns the warning for a tenant cluster whose region was cut off during a take-back or a handover. The former also
-/// becomes the reason in its status.
+/// becomes the message in its status.
 fn report_cut_off(tenant: &mut VirtualClusterInstance) -> Option<Notice> {
     let status = &mut tenant.status;
     if status.store.delegation.is_some_and(|held| held.recalled_at.is_some()) {
         let region = &status.store.region;
         let message = format!("waiting for region {region}; if it is gone, run `hanse region replace {region}`");
-        let notice = Notice::warning("RegionCutOff", &message);
-        status.reason = "RegionCutOff".to_owned();
+        let notice = Notice::warning(REGION_CUT_OFF, &message);
         status.message = message;
         return Some(notice);
     }
@@ -224,7 +247,8 @@ impl Reconciler for Delegations {
                 };
                 home::carry_out(&mut tenant, &activity);
             }
-            if step.cut_off_since.is_some() {
+            if let Some(since) = step.cut_off_since {
+                mark_unknown(&mut tenant, since, ctx.clock.wall());
                 notices.extend(report_cut_off(&mut tenant));
             }
 

@@ -76,7 +76,7 @@ impl Reconciler for StoreUsages {
             Phase::Ready => true,
             // A vCluster may have got a volume claim just before its sleep.
             Phase::Sleeping => status.helm.is_some(),
-            Phase::Pending | Phase::Failed => false,
+            Phase::Pending | Phase::Failed | Phase::Unknown => false,
         };
         let tenants = cache.tenants.iter();
         let steady = tenants.filter(|(_, tenant)| is_steady(&tenant.object.status));

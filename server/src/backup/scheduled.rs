@@ -583,7 +583,7 @@ impl ScheduledBackups {
 
 /// Returns true if the API server of `tenant`, which has data, is not still writing its first objects.
 fn has_started(tenant: &VirtualClusterInstance) -> bool {
-    tenant.status.phase == Phase::Ready || tenant.status.is_asleep()
+    matches!(tenant.status.phase, Phase::Ready | Phase::Unknown) || tenant.status.is_asleep()
 }
 
 /// Returns where `backup` is kept, or `None` if there is none or that is unknown.

@@ -91,7 +91,7 @@ fn of_tenant(before: &VciStatus, tenant: &VirtualClusterInstance) -> Vec<Event> 
                 json!({ "reason": truncated(&after.reason), "message": truncated(&after.message) }),
             );
         }
-        Phase::Ready | Phase::Failed | Phase::Pending | Phase::Sleeping => {}
+        Phase::Ready | Phase::Failed | Phase::Pending | Phase::Sleeping | Phase::Unknown => {}
     }
 
     if let Some(warning) = deletion_warning(after)

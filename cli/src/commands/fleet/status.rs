@@ -185,7 +185,7 @@ fn overview(status: &StatusReport, now: Timestamp, paint: Painter) -> String {
 fn count_by_phase(tenants: &[Served<VirtualClusterInstance>]) -> String {
     let mut counts = BTreeMap::<&str, usize>::new();
     for vci in tenants {
-        // The phase of a tenant cluster whose region is cut off is only the last known one.
+        // The phase of a tenant cluster whose region is cut off may be the expected effect of a request.
         let phase = match vci.status.store.cut_off_since {
             Some(_) => "Unknown",
             None => tenant::shown_phase(vci),
