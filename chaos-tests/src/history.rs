@@ -286,6 +286,17 @@ impl AutonomyHistory {
     }
 }
 
+/// What Hanse has recorded about the main tenant cluster. Times are relative to the start of the history.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RecordedAvailability {
+    /// Its outages.
+    pub outages: Vec<Range<Duration>>,
+    /// The periods in which no server observed it.
+    pub unobserved: Vec<Range<Duration>>,
+    /// The time from which both lists are complete.
+    pub listed_since: Duration,
+}
+
 /// Everything that the workloads observed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct History {
@@ -305,6 +316,8 @@ pub struct History {
     pub probes: Vec<Probe>,
     /// The audit log after healing.
     pub audit_log: Option<AuditLog>,
+    /// The availability of the main tenant cluster after healing.
+    pub availability: Option<RecordedAvailability>,
     /// The writes to tenant stores, from the servers' journal, in any order.
     pub host_writes: Vec<HostWrite>,
     /// The writes of controllers, in any order. Controllers may run only once every older epoch is fenced.

@@ -1,6 +1,7 @@
 //! Runs a schedule in a lab under load, checks the history, and writes the reports.
 
 mod autonomy;
+mod availability;
 mod execution;
 mod migration;
 mod tenants;
@@ -201,6 +202,10 @@ fn check_and_report(
         checks.extend(autonomy::check(history, &observations.events));
         let catch_up = autonomy::measure_catch_up(&history.autonomy, &observations.events);
         observations.measurements.push(catch_up);
+    }
+    if let Some((check, errors)) = availability::check(history, &observations) {
+        checks.push(check);
+        observations.measurements.push(errors);
     }
     checks.append(&mut observations.checks);
     observations.checks = checks;

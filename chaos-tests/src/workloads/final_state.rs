@@ -4,11 +4,14 @@ use super::context::{Context, MAIN_TENANT, POLL_INTERVAL, PROJECT};
 use super::endpoint::{Call, Endpoint, collection, items, name, revision};
 use super::nodes;
 use crate::checkers::has_converged;
-use crate::history::{AuditLog, History, HostWrite, Listing, MachineChange, Probe, StoreWrite};
+use crate::history::{AuditLog, History, HostWrite, Listing, MachineChange, Probe, RecordedAvailability, StoreWrite};
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::join_all;
+use hanse_api::Timestamp;
 use hanse_api::audit::{ANCHOR, HEAD, Head, Link};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, CLUSTERS, KindName, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::tenants::availability::AvailabilityReport;
+use hanse_base::clock::SystemClock;
 use hanse_testkit::eventually_within;
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -17,7 +20,7 @@ use tokio::time::Instant;
 
 /// Time after healing within which the installation must converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Time for which a failed read of the audit log is repeated.
+/// Time for which a failed read of the audit log or the availability is repeated.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of audit events per page.
 const PAGE_SIZE: usize = 200;
@@ -184,6 +187,25 @@ pub(super) async fn read_audit_log(context: &Context) -> Result<AuditLog> {
         path = format!("{first_page}&continue={}", token.replace('+', "%2B"));
     }
     bail!("the audit log has more than {MAX_PAGES} pages; make the run shorter")
+}
+
+/// Reads what Hanse has recorded about the main tenant cluster.
+pub(super) async fn read_availability(context: &Context) -> Result<RecordedAvailability> {
+    let tenants = collection(&VIRTUAL_CLUSTER_INSTANCES, PROJECT);
+    let report = read(context, &format!("{tenants}/{MAIN_TENANT}/availability")).await?;
+    let report: AvailabilityReport = serde_json::from_value(report)?;
+    let listed_since = report.listed_since.context("it has never been recorded as ready")?;
+
+    let origin = SystemClock::shared().wall().minus(context.recorder.now());
+    let span = |start: Timestamp, seconds: f64| {
+        let end = start.plus(Duration::from_secs_f64(seconds));
+        start.since(origin)..end.since(origin)
+    };
+    Ok(RecordedAvailability {
+        outages: report.outages.iter().map(|it| span(it.start, it.seconds)).collect(),
+        unobserved: report.unobserved.iter().map(|it| span(it.start, it.seconds)).collect(),
+        listed_since: listed_since.since(origin),
+    })
 }
 
 async fn read(context: &Context, path: &str) -> Result<Value> {

@@ -323,6 +323,13 @@ impl Workloads {
             .push(final_state::probe("the audit log can be read", &audit_log));
         history.audit_log = audit_log.ok();
 
+        if !self.context.tenant.is_empty() {
+            let availability = final_state::read_availability(&self.context).await;
+            let probe = final_state::probe("the availability can be read", &availability);
+            history.probes.push(probe);
+            history.availability = availability.ok();
+        }
+
         let path = self.access.home().join("journal");
         match std::fs::read_to_string(&path) {
             Ok(journal) => final_state::add_journal(&mut history, &journal)?,
