@@ -443,6 +443,7 @@ async fn group_without_a_replica_is_repaired_from_its_scheduled_backup() -> Resu
 
 /// Loses eu, replaces what needs no server there, and joins eu-2 at the address of the lost one.
 fn lose_eu_and_join(site: &Installation) -> Result<JoiningServer> {
+    wait_for_autonomy(site)?;
     step(site, "kill eu")?;
     wait_for_group(site, "no contact", |status| status["cutOffSince"].is_string())?;
     site.wait_for("hanse list | grep '^bank .*Unknown'")?;

@@ -125,8 +125,8 @@ fn plan_change(cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Opti
     Some(Plan::one(reason, step))
 }
 
-/// Withdraws what the copy of a status claims about a tenant cluster whose region is cut off. The sync replaces the copy
-/// when the region returns.
+/// Withdraws what the copy of a status claims about a tenant cluster whose region is cut off. The sync replaces the
+/// copy when the region returns.
 fn mark_unknown(tenant: &mut VirtualClusterInstance, since: Timestamp, now: Timestamp) {
     let status = &mut tenant.status;
     let region = &status.store.region;

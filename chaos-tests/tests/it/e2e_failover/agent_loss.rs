@@ -54,6 +54,7 @@ fn tenants_outlive_their_agent_and_are_adopted() -> Result<()> {
         before.len()
     );
     kill_and_restart_region(&installation, &context)?;
+    check_recorded_outage(&installation)?;
     installation.finish()
 }
 
@@ -80,5 +81,25 @@ fn kill_and_restart_region(installation: &Installation, context: &str) -> Result
         "region killed and restarted: its tenant responds after {:.1?}",
         started.elapsed()
     );
+    Ok(())
+}
+
+/// Checks that a member sees the loss of the region as an outage that has ended.
+fn check_recorded_outage(installation: &Installation) -> Result<()> {
+    let member = installation.add_user("ann", "admin")?;
+    eventually("the end of the outage", || {
+        let report = member.json("tenant availability work")?;
+        let outages = report["outages"].as_array().cloned().unwrap_or_default();
+        let has_lost_host = outages
+            .iter()
+            .any(|it| it["cause"] == "HostLost" && it["cluster"] == "us");
+        ensure!(report["state"] == "Up" && has_lost_host, "{report}");
+        ensure!(report["months"][0]["percent"].as_f64() < Some(100.0), "{report}");
+        Ok(())
+    })?;
+
+    let table = member.hanse("tenant availability work")?;
+    println!("{table}");
+    ensure!(table.contains("its host us was unreachable"), "{table}");
     Ok(())
 }

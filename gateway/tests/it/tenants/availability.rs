@@ -3,7 +3,7 @@
 use crate::fixture::{API, Fixture};
 use hanse_api::kinds::{AVAILABILITY_RECORDS, INCIDENT_LOGS};
 use hanse_api::tenants::availability::{AvailabilityRecordSpec, IncidentLogSpec, Service, Situation, Trouble};
-use hanse_base::clock::{Clock as _, SystemClock};
+use hanse_base::clock::SystemClock;
 use serde_json::json;
 use std::time::Duration;
 
