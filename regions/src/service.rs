@@ -127,7 +127,15 @@ impl Regions {
         let clock = &deps.clock;
         let rng = &deps.rng;
         let supervisor = &deps.supervisor;
-        crate::availability::register(&mut manager, &cache, deps.quorums, &deps.metrics, clock, supervisor);
+        crate::availability::register(
+            &mut manager,
+            &cache,
+            objects,
+            deps.quorums,
+            &deps.metrics,
+            clock,
+            supervisor,
+        );
 
         let reports = Reports::new(objects.clone(), Arc::clone(&cache), Arc::clone(clock), Arc::clone(rng));
         let regions = Self {

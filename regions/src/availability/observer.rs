@@ -1,5 +1,5 @@
-//! What this server has seen of the quorums. Every server observes all the time, so whichever holds the lease after an
-//! outage can record it.
+//! What this server has seen of the quorums. Every server observes all the time, so any that outlasts an outage can
+//! record it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -72,6 +72,12 @@ impl Observer {
             let now = self.clock.wall();
             sample(&mut self.seen.lock(), &failing, view.rejects_credentials, now);
         }
+    }
+
+    /// Returns true if this server has been observing since the end of the stored log `name`, or if there is none.
+    pub(super) fn is_witness(&self, cache: &ManagementCache, name: &str) -> bool {
+        let stored = cache.incident_logs.get_by_name(name);
+        stored.is_none_or(|stored| self.seen.lock().follows(&stored.object.spec))
     }
 
     /// Returns the stored log `name`, extended by what this server has seen since.

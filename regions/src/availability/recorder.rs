@@ -16,6 +16,7 @@ use hanse_api::tenants::availability::{
 use hanse_controller::{CachedObject, ObjectRef, Plan, QueueKey, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::{Objects, Op};
 
+use super::log_writer::{CHECK_INTERVAL, TAKEOVER_AFTER};
 use super::observer::{Observer, log_name};
 use super::situation::{assess, wake_deadline};
 use crate::cache::{Change, ManagementCache};
@@ -30,6 +31,8 @@ pub(super) struct Recorder {
     pub(super) observer: Observer,
     /// The management group, which has the logs of all registries.
     pub(super) management: Objects,
+    /// Start of the tenure.
+    pub(super) started: Timestamp,
 }
 
 /// A set of records.
@@ -128,6 +131,11 @@ impl Reconciler for Recorder {
         let Some(name) = log_name(cache) else {
             return Plan::converged();
         };
+
+        // A write would make the time before this server's start unobserved for good. Another server may still add it.
+        if now < self.started.plus(TAKEOVER_AFTER) && !self.observer.is_witness(cache, &name) {
+            return Plan::requeue(now.plus(CHECK_INTERVAL));
+        }
         plan_host(cache, cluster, &name, &self.observer.current_log(cache, &name), now)
     }
 

@@ -105,6 +105,27 @@ async fn quorum_loss_is_recorded_afterwards_without_writing_the_record() {
 }
 
 #[tokio::test]
+async fn survivor_records_the_quorum_loss_although_the_lease_returns_to_a_restarted_server() {
+    let mut sim = ready_tenant().await;
+    let (holder, _) = sim.lease(&Scope::Fleet).await;
+    let survivor = if holder == "us-1" { "eu" } else { "us" };
+    let lost = Vec::from_iter(REGIONS.into_iter().filter(|region| *region != survivor));
+
+    for region in &lost {
+        sim.kill(region);
+    }
+    sim.set_link(survivor, LinkState::Partitioned);
+    advance(&sim, 40).await;
+
+    sim.set_link(survivor, LinkState::Open);
+    for region in &lost {
+        sim.start(region).await;
+    }
+    advance(&sim, 30).await;
+    assert_outage(&sim, OutageCause::StoreUnavailable, Duration::from_secs(40)).await;
+}
+
+#[tokio::test]
 async fn server_that_was_cut_off_alone_records_no_outage() {
     let mut sim = ready_tenant().await;
     for (link, seconds) in [(LinkState::Partitioned, 30), (LinkState::Open, 20)] {

@@ -1,7 +1,7 @@
 //! The log of the periods that affected many tenant clusters at once.
 //!
-//! Every server keeps such a log of its own observations in memory. The holder of a registry's lease extends the stored
-//! log with its own, which also records the periods in which nothing could be written.
+//! Every server keeps such a log of its own observations in memory. One of them extends the registry's stored log with
+//! its own, which also records the periods in which nothing could be written.
 
 use crate::meta::Object;
 use crate::time::Timestamp;
@@ -67,6 +67,11 @@ impl IncidentLogSpec {
     /// Returns the time of the last observation.
     pub const fn end(&self) -> Timestamp {
         self.end
+    }
+
+    /// Returns true if it continues `earlier` without a gap.
+    pub fn follows(&self, earlier: &Self) -> bool {
+        self.start <= earlier.end
     }
 
     /// Returns the trouble at the time of the last observation.

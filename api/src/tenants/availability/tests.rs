@@ -135,10 +135,10 @@ fn time_after_an_overdue_log_is_unobserved() {
 }
 
 #[test]
-fn next_holder_adds_only_what_the_stored_log_lacks() {
+fn next_writer_adds_only_what_the_stored_log_lacks() {
     for (case, stored, own, expected) in [
         ("quorum loss", "..", "..111.", "..111."),
-        ("the holder was cut off earlier", "....", ".111..", "......"),
+        ("the writer was cut off earlier", "....", ".111..", "......"),
         ("the incident continues", ".1", ".111..", ".111.."),
         ("all servers restarted", "..", "    m.", "..??m."),
         ("the clock was ahead", "..1.2222", "...", "..1"),
