@@ -88,6 +88,25 @@ async fn failover_is_one_outage_even_if_the_recorder_is_lost_with_the_host() {
 }
 
 #[tokio::test]
+async fn lost_host_is_no_outage_while_a_standby_serves() {
+    let mut sim = ready_tenant().await;
+    let ask = |shop: &mut serde_json::Value| shop["spec"]["standby"] = true.into();
+    sim.edit(tenant_ref("shop").key(VIRTUAL_CLUSTER_INSTANCES), ask).await;
+    advance(&sim, 10).await;
+
+    sim.cluster_offline("us");
+    advance(&sim, 40).await;
+
+    assert!(sim.vci("shop").await.unwrap().status.placement.history[0].promoted);
+    let report = sim.availability("shop").await;
+    assert_eq!(
+        (report.state, report.outages.len()),
+        (AvailabilityState::Up, 0),
+        "{report:#?}"
+    );
+}
+
+#[tokio::test]
 async fn quorum_loss_is_recorded_afterwards_without_writing_the_record() {
     let sim = ready_tenant().await;
     let key = tenant_ref("shop").key(AVAILABILITY_RECORDS);
