@@ -38,6 +38,16 @@ impl Timestamp {
         Self(self.0.saturating_sub(millis))
     }
 
+    /// Returns the latest whole second that is not after the timestamp. That is the time which is serialized.
+    pub const fn floor_to_second(self) -> Self {
+        Self(self.0.saturating_sub(self.0.rem_euclid(1000)))
+    }
+
+    /// Returns the earliest whole second that is not before the timestamp.
+    pub const fn ceil_to_second(self) -> Self {
+        Self(self.0.saturating_add(999)).floor_to_second()
+    }
+
     /// Formats the timestamp like Kubernetes' `metav1.MicroTime`.
     pub fn to_micro_time(self) -> String {
         let millis = self.0.rem_euclid(1000);

@@ -2,6 +2,8 @@
 
 pub mod argocd;
 pub mod cost;
+pub mod history;
+pub mod history_rules;
 pub mod price_list;
 pub mod restore;
 pub mod retention;

@@ -12,8 +12,11 @@ pub const RESTORED_KEY: &str = "hanse/restored";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RestoreRequest {
-    /// Name of the snapshot. The default is the latest one that is not a safety snapshot.
+    /// Name of the snapshot. The default is the latest manual or scheduled one, or with `at` the one that has that time.
     pub snapshot: String,
+    /// Time to restore, which must be in `status.history`. Without it, the snapshot itself is restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at: Option<Timestamp>,
     /// Name of a new tenant cluster to restore into. If it is empty, the tenant cluster itself is restored.
     pub into: String,
     /// Replaces the current data without taking a snapshot of it first.
@@ -58,6 +61,9 @@ pub struct RestoreStatus {
     /// UID of the snapshot.
     #[serde(rename = "snapshotUID")]
     pub snapshot_uid: String,
+    /// Time that is restored, from the snapshot and the changes after it. Absent if the snapshot itself is restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at: Option<Timestamp>,
     /// Region whose servers read the snapshot's file. Empty if any server can.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub snapshot_region: String,
@@ -97,6 +103,15 @@ impl RestoreStatus {
         !self.is_active() || !self.holds_tenant()
     }
 
+    /// Returns what is restored, for messages: a backup, a snapshot or a time.
+    pub fn source(&self) -> String {
+        match self.at {
+            _ if self.from_backup => "the backup".to_owned(),
+            Some(time) => format!("the state of {time}"),
+            None => format!("snapshot {}", self.snapshot),
+        }
+    }
+
     /// Returns true if the restore fills a new tenant cluster.
     pub const fn is_clone(&self) -> bool {
         !self.cloned_from.is_empty()
@@ -120,6 +135,7 @@ impl RestoreStatus {
     pub fn enter(&mut self, phase: RestorePhase, now: Timestamp) {
         let message = match phase {
             RestorePhase::Verifying if self.from_backup => "receiving and verifying the backup",
+            RestorePhase::Verifying if self.at.is_some() => "reading and verifying the history",
             RestorePhase::Verifying => "reading and verifying the snapshot",
             RestorePhase::Stopping => "stopping the control plane",
             RestorePhase::Saving if self.safety_snapshot.is_empty() => "checking the quotas",

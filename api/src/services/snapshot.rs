@@ -1,5 +1,6 @@
 //! `hanse.dev/v1` VirtualClusterSnapshot: a copy of all objects of a tenant cluster at one revision.
 
+use super::history::ChangeArchive;
 use super::storage::StoredFile;
 use crate::access::Owner;
 use crate::fleet::intent::Runtime;
@@ -70,6 +71,16 @@ pub enum SnapshotTrigger {
     Schedule,
     /// A restore was about to replace the data.
     Restore,
+    /// The history of the tenant cluster needed a new start. The changes after it are archived.
+    History,
+}
+
+impl SnapshotTrigger {
+    /// Returns true if a restore that names neither a snapshot nor a time may choose the snapshot. The others can be
+    /// from after the mistake that the user wants to undo.
+    pub const fn is_default_choice(self) -> bool {
+        matches!(self, Self::Manual | Self::Schedule)
+    }
 }
 
 /// A bucket of a project, which is used instead of the installation's storage.
@@ -108,6 +119,9 @@ pub struct SnapshotStatus {
     /// Location, checksum and sealed key of the file, once it has completed.
     #[serde(skip_serializing_if = "is_default")]
     pub file: Option<StoredFile>,
+    /// Changes of the tenant cluster after the snapshot. Only one with the trigger `History` has them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub changes: Option<Box<ChangeArchive>>,
     /// Number of times that a server has started to write it.
     #[serde(skip_serializing_if = "is_default")]
     pub attempts: u32,

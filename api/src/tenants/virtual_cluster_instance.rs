@@ -314,6 +314,9 @@ pub struct VciStatus {
     /// State of the schedule in `snapshots.auto`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<Box<crate::services::snapshot::SnapshotScheduleStatus>>,
+    /// The times to which it can be restored. Absent until its changes are first archived.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<Box<crate::services::history::HistoryStatus>>,
     /// Automatic deletion, and earlier deletions.
     #[serde(skip_serializing_if = "DeletionStatus::is_empty")]
     pub deletion: DeletionStatus,

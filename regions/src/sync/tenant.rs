@@ -121,6 +121,7 @@ fn status(region: VciStatus, management: VciStatus) -> VciStatus {
         sleep_mode_config: management.sleep_mode_config,
         survival: management.survival,
         snapshots: management.snapshots,
+        history: management.history,
         deletion: management.deletion,
     }
 }

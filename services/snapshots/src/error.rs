@@ -2,7 +2,9 @@
 
 use hanse_api::access::limits::SNAPSHOT_STORAGE_BYTES;
 use hanse_api::quantity::format_bytes;
+use hanse_api::services::history_rules::NotRestorable;
 use hanse_state::StoreError;
+use hanse_state::objects::ObjectError;
 use hanse_storage::StorageError;
 
 /// Why a snapshot cannot be taken, read or deleted. Its text is complete, and safe to show to project users.
@@ -14,6 +16,18 @@ pub enum SnapshotError {
     /// The tenant's key space cannot be read.
     #[error("cannot read the tenant cluster's data: {0}")]
     Store(StoreError),
+    /// The record of the snapshot cannot be read or written.
+    #[error("cannot access the snapshot: {0}")]
+    Record(#[from] ObjectError),
+    /// The snapshot no longer exists.
+    #[error("the snapshot was deleted")]
+    Deleted,
+    /// A file cannot be read to its end, or its contents are invalid.
+    #[error("{0}")]
+    Unreadable(String),
+    /// The history does not have the time that was asked for.
+    #[error(transparent)]
+    NotRestorable(#[from] NotRestorable),
     /// The secret of a project's bucket does not exist.
     #[error("the project has no ProjectSecret {0:?}; create it with the credentials of the bucket")]
     SecretMissing(String),
@@ -55,8 +69,12 @@ impl SnapshotError {
         match self {
             Self::Storage(error) => error.retryable(),
             Self::Store(error) => error.retryable(),
+            Self::Record(error) => error.retryable(),
             Self::SecretUnreadable(_) => true,
             Self::SecretMissing(_)
+            | Self::Deleted
+            | Self::Unreadable(_)
+            | Self::NotRestorable(_)
             | Self::LimitsUnreadable(_)
             | Self::OwnBucket
             | Self::NoFile

@@ -9,7 +9,9 @@
 //! - `files`, `records`, `cache`: access to the files, to the stored objects and to their cache.
 
 mod cache;
+mod change_file;
 mod checks;
+mod contents;
 mod error;
 mod failure_budget;
 mod files;
@@ -26,6 +28,7 @@ mod tests;
 pub mod transfers;
 
 pub use cache::SnapshotCache;
+pub use contents::Contents;
 pub use error::SnapshotError;
 pub use files::{Files, Sources};
 pub use metrics::SnapshotMetrics;

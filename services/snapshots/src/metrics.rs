@@ -31,6 +31,7 @@ impl SnapshotMetrics {
             SnapshotTrigger::Manual,
             SnapshotTrigger::Schedule,
             SnapshotTrigger::Restore,
+            SnapshotTrigger::History,
         ] {
             all.finished(trigger, true).reset();
             all.finished(trigger, false).reset();
@@ -43,6 +44,7 @@ impl SnapshotMetrics {
             SnapshotTrigger::Manual => "manual",
             SnapshotTrigger::Schedule => "schedule",
             SnapshotTrigger::Restore => "restore",
+            SnapshotTrigger::History => "history",
         };
         let result = if has_completed { "completed" } else { "failed" };
         self.finished.with_label_values(&[trigger, result])

@@ -86,6 +86,7 @@ impl Reconciler for SnapshotRetention {
             SnapshotTrigger::Schedule,
             SnapshotTrigger::Restore,
             SnapshotTrigger::Manual,
+            SnapshotTrigger::History,
         ] {
             let mut stored = snapshots.clone();
             stored.retain(|cached| cached.object.status.trigger == trigger);
@@ -169,7 +170,8 @@ pub(crate) fn retention_of(schedule: Option<&TenantSchedule>, snapshot: &Snapsho
             Some(schedule.retention)
         }
         SnapshotTrigger::Restore => Some(SAFETY_RETENTION),
-        SnapshotTrigger::Manual => None,
+        // The `snapshot_history` controller deletes the chains.
+        SnapshotTrigger::Manual | SnapshotTrigger::History => None,
     }
 }
 
@@ -179,7 +181,7 @@ pub(crate) fn as_copy(snapshot: &Snapshot) -> StoredCopy<'static> {
     let series_age = match status.trigger {
         SnapshotTrigger::Schedule => Duration::from_secs(status.series_age_seconds),
         // Without a schedule, all uptime counts.
-        SnapshotTrigger::Manual | SnapshotTrigger::Restore => uptime,
+        SnapshotTrigger::Manual | SnapshotTrigger::Restore | SnapshotTrigger::History => uptime,
     };
     StoredCopy {
         time: status.taken_at.unwrap_or_default(),

@@ -3,30 +3,22 @@
 use super::Failure;
 use super::external::detach;
 use super::rules::{MACHINE_PREFIXES, Mode, Treatment, treatment};
+use crate::contents::Contents;
 use bytes::Bytes;
-use futures::StreamExt as _;
 use hanse_api::fleet::{HostFence, TenantStoreSpec};
 use hanse_base::clock::SharedClock;
 use hanse_base::rng::SharedRng;
-use hanse_base::simulation::{block_on, spawn_blocking};
 use hanse_controller::secret_cipher::SecretCipher;
 use hanse_controller::{StepCtx, StepError};
 use hanse_crypto::seal::Sealer;
-use hanse_state::backup::format::BackupEntry;
-use hanse_state::backup::{BackupError, BackupReader};
 use hanse_state::pb::command::restore_space::Action;
 use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, KeyValue, request_op::Request};
 use hanse_state::{Access, KeySpaces, StoreError, keys};
-use hanse_storage::ByteStream;
 use prost::Message as _;
-use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt as _};
-use tokio::sync::mpsc;
-use tokio_util::io::StreamReader;
 
 /// Maximum size of the keys and values in one log entry, unless it has only one key.
 const STEP_BYTES: usize = 1 << 20;
@@ -34,8 +26,6 @@ const STEP_BYTES: usize = 1 << 20;
 const PAGE_KEYS: usize = 64;
 /// Number of keys in one read without values.
 const LISTED_KEYS: i64 = 8192;
-/// Number of chunks of a file that are read ahead of the writes.
-const READ_AHEAD_CHUNKS: usize = 8;
 /// Maximum time to retry one log entry while the store has no leader or is overloaded.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between these retries.
@@ -146,60 +136,18 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// A reader for the work of [`spawn_blocking`].
-struct BlockingReader<R>(R);
-
-impl<R: AsyncRead + Unpin> Read for BlockingReader<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        block_on(self.0.read(buffer))
-    }
-}
-
-/// Sends the keys that `tenant` has in a backup, and verifies that to its end. It stops early if the receiver is
-/// dropped.
-fn read_file(file: impl Read, tenant: &str, chunks: &mpsc::Sender<Vec<KeyValue>>) -> Result<(), BackupError> {
-    let mut reader = BackupReader::new(file)?;
-    let mut is_inside = false;
-    let mut found = None;
-    let mut others = Vec::new();
-
-    while let Some(entry) = reader.next_entry()? {
-        match entry {
-            BackupEntry::Space(space, _) => is_inside = space.tenant() == tenant,
-            BackupEntry::Rows(rows) if is_inside => {
-                if block_on(chunks.send(rows.keys)).is_err() {
-                    return Ok(());
-                }
-            }
-            BackupEntry::SpaceEnd(summary) if is_inside => found = Some(summary),
-            BackupEntry::SpaceEnd(summary) => others.push(summary.space.tenant().to_owned()),
-            BackupEntry::Group(_) | BackupEntry::Rows(_) => {}
-        }
-    }
-
-    match found {
-        Some(summary) if summary.dropped => Err(BackupError::TenantDropped(tenant.to_owned())),
-        Some(summary) if summary.closed => Err(BackupError::IncompleteSpace(tenant.to_owned())),
-        Some(_) => Ok(()),
-        None => Err(BackupError::TenantNotFound {
-            expected: tenant.to_owned(),
-            available: others.into_iter().filter(|id| !id.is_empty()).collect(),
-        }),
-    }
-}
-
 /// The tenant that a file was taken of, and how the file is restored.
 pub(super) struct Origin<'a> {
     pub(super) tenant: &'a str,
     pub(super) mode: Mode,
 }
 
-/// Fills `staging` with what `tenant` gets of `file`. The key space opens only if the whole file is intact.
+/// Fills `staging` with what `tenant` gets of `contents`. The key space opens only if all files are intact.
 ///
 /// Secrets are converted from the keys that the tenant with the UID `origin` had to the active one in `store`.
 pub(super) async fn stage(
     ctx: &CopyCtx,
-    file: ByteStream,
+    mut contents: Contents,
     staging: &Access,
     tenant: &Access,
     store: &TenantStoreSpec,
@@ -210,17 +158,9 @@ pub(super) async fn stage(
     let mut source = SecretCipher::default();
     let mut writer = Writer::begin(ctx, staging).await?;
 
-    let progress = Arc::clone(progress);
-    let file = BlockingReader(StreamReader::new(file.map(move |chunk| {
-        let chunk = chunk.map_err(io::Error::other)?;
-        progress.fetch_add(chunk.len() as u64, Ordering::Relaxed);
-        Ok::<_, io::Error>(chunk)
-    })));
-    let (sender, mut chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
-    let origin_uid = origin.tenant.to_owned();
-    let reading = spawn_blocking(move || read_file(file, &origin_uid, &sender));
-
-    while let Some(mut chunk) = chunks.recv().await {
+    while let Some(mut chunk) = contents.next_keys().await? {
+        let bytes: usize = chunk.iter().map(KeyValue::encoded_len).sum();
+        progress.fetch_add(bytes as u64, Ordering::Relaxed);
         if origin.mode == Mode::Clone {
             chunk = chunk
                 .into_iter()
@@ -245,12 +185,6 @@ pub(super) async fn stage(
                 .push(cipher.encrypt(ctx.rng.as_ref(), stored).map_err(StepError::Seal)?)
                 .await?;
         }
-    }
-
-    match reading.await.map_err(|_| StoreError::Stopped)? {
-        Ok(()) => {}
-        Err(BackupError::Io(error)) => return Err(Failure::Fatal(error.to_string())),
-        Err(error) => return Err(Failure::Fatal(error.to_string())),
     }
 
     writer.finish().await?;

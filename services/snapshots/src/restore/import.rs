@@ -7,6 +7,7 @@
 use super::copy::{self, CopyCtx, Origin, Progress};
 use super::rules::Mode;
 use super::{COMPLETE_FENCE, Failure, POLL_INTERVAL, failure_notice, staging_id};
+use crate::contents::Contents;
 use futures::StreamExt as _;
 use hanse_api::fleet::{HostFence, StoreLimits, TenantStore, TenantStoreSpec};
 use hanse_api::services::restore::{RestorePhase, RestoreStatus};
@@ -179,14 +180,14 @@ async fn fill(ctx: &CopyCtx, staging: &str, store: &TenantStoreSpec, file: ByteS
         .create(staging, RECEIVING_FENCE, StoreLimits::default())
         .await?;
 
-    let file = until_idle(file, Arc::clone(&ctx.clock));
+    let contents = Contents::of_backup(until_idle(file, Arc::clone(&ctx.clock)), &store.tenant);
     let staging = Access::tenant(staging).with_epoch(RECEIVING_FENCE);
     let target = Access::tenant(store.tenant.as_str());
     let origin = Origin {
         tenant: &store.tenant,
         mode: Mode::Backup,
     };
-    copy::stage(ctx, file, &staging, &target, store, origin, &Progress::default()).await?;
+    copy::stage(ctx, contents, &staging, &target, store, origin, &Progress::default()).await?;
 
     Ok(copy::put(ctx, &staging, MARKER_KEY.into(), ctx.rng.uuid().into()).await?)
 }

@@ -5,6 +5,7 @@ use super::import::{IDLE_TIMEOUT, MARKER_KEY};
 use super::rules::Mode;
 use super::{COMPLETE_FENCE, Failure, POLL_INTERVAL, Restores, failure_notice, staging_id, working_region};
 use crate::checks::{self, Depth};
+use crate::contents::Contents;
 use bytes::Bytes;
 use hanse_api::Reason;
 use hanse_api::fleet::internal::StagingSpace;
@@ -190,11 +191,8 @@ impl Job<'_> {
         Ok(self.enter(next, Vec::new()).await?)
     }
 
-    /// Copies the file of `snapshot` into `staging`.
+    /// Copies the contents of `snapshot`, or those at the restore's time, into `staging`.
     async fn stage(&self, snapshot: &Snapshot, staging: &Access, store: &TenantStore) -> Result<(), Failure> {
-        let file = self.restores.files.read(snapshot).await;
-        let file = file.map_err(|error| Failure::Fatal(crate::transfers::message(&error)))?;
-
         let progress = Progress::default();
         let origin = copy::Origin {
             tenant: &snapshot.spec.tenant_uid,
@@ -204,7 +202,21 @@ impl Job<'_> {
                 Mode::InPlace
             },
         };
-        let work = copy::stage(&self.copy, file, staging, &self.target, &store.spec, origin, &progress);
+        let work = async {
+            let files = &self.restores.files;
+            let clock = self.ctx.clock.as_ref();
+            let contents = Contents::open(files, &self.ctx.objects, clock, snapshot, self.restore.at).await?;
+            copy::stage(
+                &self.copy,
+                contents,
+                staging,
+                &self.target,
+                &store.spec,
+                origin,
+                &progress,
+            )
+            .await
+        };
         self.with_progress(Box::pin(work), &progress, snapshot.status.bytes)
             .await?
     }
@@ -400,7 +412,7 @@ impl Job<'_> {
             let now = self.ctx.clock.wall();
             let mut snapshot = snapshot_rules::request(&self.tenant, bucket, SnapshotTrigger::Restore, now, id.clone());
             snapshot.metadata.name.clone_from(name);
-            snapshot.spec.description = format!("before restoring {}", self.restore.snapshot);
+            snapshot.spec.description = format!("before restoring {}", self.restore.source());
             let create = Op::put(key_of(&snapshot), &snapshot, None)?;
             self.ctx.commit(vec![create]).await?;
             return Ok(false);

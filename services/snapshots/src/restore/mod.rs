@@ -24,6 +24,7 @@ mod tests;
 
 pub use import::Importer;
 
+use crate::error::SnapshotError;
 use crate::files::Files;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
@@ -51,11 +52,7 @@ const COMPLETE_FENCE: u64 = u64::MAX - 1;
 
 /// Returns the event about a `restore` that has ended because of `problem`. The next restore overwrites its status.
 fn failure_notice(restore: &RestoreStatus, problem: &str) -> Notice {
-    let message = if restore.from_backup {
-        format!("the backup was not restored: {problem}")
-    } else {
-        format!("snapshot {} was not restored: {problem}", restore.snapshot)
-    };
+    let message = format!("{} was not restored: {problem}", restore.source());
     Notice::warning("RestoreFailed", message)
 }
 
@@ -71,6 +68,15 @@ enum Failure {
 impl From<StepError> for Failure {
     fn from(error: StepError) -> Self {
         Self::Retry(error)
+    }
+}
+
+impl From<SnapshotError> for Failure {
+    fn from(error: SnapshotError) -> Self {
+        match error {
+            SnapshotError::Record(error) => Self::Retry(error.into()),
+            error => Self::Fatal(crate::transfers::message(&error)),
+        }
     }
 }
 
