@@ -92,11 +92,12 @@ pub fn stage(vci: &VirtualClusterInstance, config: &TenantConfig, now: Timestamp
 
     let postponed = vci.status.deletion.postponed_at.filter(|at| *at >= last_activity(vci));
     let idle_since = postponed.unwrap_or_else(|| last_activity(vci));
-    let deadline = round_up(idle_since.plus(limit).plus(RECORDING_MARGIN));
+    // Only whole seconds are stored.
+    let deadline = idle_since.plus(limit).plus(RECORDING_MARGIN).ceil_to_second();
 
     let notice = (limit / 8).clamp(MIN_NOTICE, MAX_NOTICE);
-    let final_warning = minus(deadline, notice * 2);
-    let first_warning = minus(deadline, (limit / 4).min(MAX_EARLY_NOTICE)).min(final_warning);
+    let final_warning = deadline.minus(notice * 2);
+    let first_warning = deadline.minus((limit / 4).min(MAX_EARLY_NOTICE)).min(final_warning);
 
     if let Some(at) = postponed {
         let until = first_warning.max(at.plus(MIN_NOTICE));
@@ -119,7 +120,7 @@ pub fn stage(vci: &VirtualClusterInstance, config: &TenantConfig, now: Timestamp
         Some(at) if now >= at => Stage::Delete,
         Some(at) => Stage::FinalWarning { at },
         None => Stage::FinalWarning {
-            at: deadline.max(round_up(now.plus(notice))),
+            at: deadline.max(now.plus(notice).ceil_to_second()),
         },
     }
 }
@@ -143,16 +144,6 @@ pub fn hastens_deletion(
     limit(old, old_config).is_none_or(|before| after < before)
         || (is_blocked(old, old_config) && !is_blocked(new, new_config))
         || new.annotations.iter().any(is_new_filter)
-}
-
-/// Rounds up to a whole second, because that is what is stored.
-fn round_up(time: Timestamp) -> Timestamp {
-    Timestamp::from_millis(time.as_millis().saturating_add(999).div_euclid(1000) * 1000)
-}
-
-fn minus(time: Timestamp, duration: Duration) -> Timestamp {
-    let millis = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
-    Timestamp::from_millis(time.as_millis().saturating_sub(millis))
 }
 
 #[cfg(test)]
