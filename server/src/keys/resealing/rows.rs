@@ -17,9 +17,21 @@ use zeroize::Zeroizing;
 /// A string field that has a sealed value.
 struct Field {
     kind: KindName,
-    /// Its JSON pointer (RFC 6901).
+    /// Its JSON pointer (RFC 6901). One segment may be `*`, which stands for each element of a list.
     pointer: &'static str,
     encoding: Encoding,
+}
+
+impl Field {
+    /// Returns the values that `object` has in this field.
+    fn values<'a>(&self, object: &'a Value) -> Vec<&'a Value> {
+        let Some((list, rest)) = self.pointer.split_once("/*") else {
+            return Vec::from_iter(object.pointer(self.pointer));
+        };
+
+        let elements = object.pointer(list).and_then(Value::as_array).into_iter().flatten();
+        elements.filter_map(|element| element.pointer(rest)).collect()
+    }
 }
 
 const fn field(kind: KindName, pointer: &'static str, encoding: Encoding) -> Field {
@@ -43,6 +55,7 @@ static FIELDS: &[Field] = &[
     field(kinds::PASSWORDS, "/spec/sealed", BASE64),
     field(kinds::PROVIDER_RECORDS, "/spec/sealed", BASE64),
     field(kinds::RETAINED_STORES, "/spec/sealedPki", BASE64),
+    field(kinds::SNAPSHOTS, "/status/changes/files/*/sealedKey", BASE64),
     field(kinds::SNAPSHOTS, "/status/file/sealedKey", BASE64),
     field(kinds::TENANT_STORES, "/spec/sealedPki", BASE64),
 ];
@@ -116,11 +129,12 @@ impl OldKeys<'_> {
             .iter()
             .filter(|field| split_object_key(&field.kind, key).is_some())
         {
-            if let Some(old) = object.pointer(field.pointer).and_then(Value::as_str)
-                && let Ok(sealed) = field.encoding.decode(old.as_bytes())
-                && let Some(resealed) = self.resealed(&sealed)
-            {
-                text = text.replace(old, &field.encoding.encode(&resealed));
+            for old in field.values(&object).into_iter().filter_map(Value::as_str) {
+                if let Ok(sealed) = field.encoding.decode(old.as_bytes())
+                    && let Some(resealed) = self.resealed(&sealed)
+                {
+                    text = text.replace(old, &field.encoding.encode(&resealed));
+                }
             }
         }
 

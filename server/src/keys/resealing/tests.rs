@@ -113,6 +113,9 @@ async fn clean_round_proves_that_the_old_key_is_not_needed() {
         .await;
     let snapshot = json!({ "status": { "file": { "sealedKey": standard } } });
     fixture.put(SNAPSHOTS, "old", &snapshot).await;
+    let files = [(); 2].map(|()| json!({ "sealedKey": BASE64.encode(&fixture.seal()) }));
+    let chain = json!({ "status": { "changes": { "files": files } } });
+    fixture.put(SNAPSHOTS, "chain", &chain).await;
     for (kind, tenant) in [(TENANT_STORES, "live"), (RETAINED_STORES, "deleted")] {
         let spec = json!({ "tenant": tenant, "sealedPki": standard, "keys": { "encryption": {} } });
         fixture.put(kind, tenant, &json!({ "spec": spec })).await;
@@ -134,6 +137,8 @@ async fn clean_round_proves_that_the_old_key_is_not_needed() {
     sealer.set_keys(&NEW, []).unwrap();
     let mut fields = vec![
         (OIDC_KEYS, "a", "/spec/sealed", BASE64URL_NOPAD),
+        (SNAPSHOTS, "chain", "/status/changes/files/0/sealedKey", BASE64),
+        (SNAPSHOTS, "chain", "/status/changes/files/1/sealedKey", BASE64),
         (SNAPSHOTS, "old", "/status/file/sealedKey", BASE64),
         (SNAPSHOTS, "rewritten", "/status/file/sealedKey", BASE64),
         (TENANT_STORES, "live", "/spec/sealedPki", BASE64),
