@@ -2,6 +2,7 @@
 //! schedule of snapshots.
 
 use crate::meta::Object;
+use crate::services::history::{DEFAULT_HISTORY_HOURS, MAX_HISTORY_HOURS};
 use crate::services::retention::{MIN_COPIES_FOR_PERIOD, Retention, Schedule, ScheduleError};
 use crate::status::Cause;
 use schemars::JsonSchema;
@@ -39,6 +40,9 @@ pub struct BackupScheduleSpec {
     pub snapshot_hours: u32,
     /// Number of days that those snapshots cover, from 1 to 3650. The default is 7.
     pub snapshot_days: u32,
+    /// Number of hours within which a tenant cluster can be restored to any time, unless it has its own setting: up to
+    /// 168, or 0 for none. The default is 24.
+    pub history_hours: u32,
 }
 
 impl Default for BackupScheduleSpec {
@@ -50,6 +54,7 @@ impl Default for BackupScheduleSpec {
             max_backups: 100,
             snapshot_hours: 24,
             snapshot_days: 7,
+            history_hours: DEFAULT_HISTORY_HOURS,
         }
     }
 }
@@ -117,6 +122,9 @@ pub fn validate(object: &BackupSchedule) -> Vec<Cause> {
     }
     if !SNAPSHOT_HOURS.contains(&spec.snapshot_hours) {
         reject("spec.snapshotHours", format!("must be one of {SNAPSHOT_HOURS:?}"));
+    }
+    if spec.history_hours > MAX_HISTORY_HOURS {
+        reject("spec.historyHours", format!("must be from 0 to {MAX_HISTORY_HOURS}"));
     }
     if !(MIN_COPIES_FOR_PERIOD..=MAX_BACKUPS).contains(&spec.max_backups) {
         let rule = format!("must be from {MIN_COPIES_FOR_PERIOD} to {MAX_BACKUPS}");

@@ -12,7 +12,7 @@ pub const RESTORED_KEY: &str = "hanse/restored";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RestoreRequest {
-    /// Name of the snapshot. The default is the latest manual or scheduled one, or with `at` the one that has that time.
+    /// Name of the snapshot. The default is the latest manual or scheduled one, or with `at` the one with that time.
     pub snapshot: String,
     /// Time to restore, which must be in `status.history`. Without it, the snapshot itself is restored.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -29,8 +29,10 @@ const SAFETY_SUFFIX: &str = "-undo";
 pub struct SnapshotSettings {
     /// When snapshots are taken, and how long those are kept.
     pub schedule: Option<(Schedule, Retention)>,
-    /// True if the tenant cluster does not follow the default schedule either.
+    /// True if the tenant cluster does not follow the default schedule either, and has no history.
     pub is_disabled: bool,
+    /// Number of hours that its history covers, or 0 for none. `None` stands for the installation's default.
+    pub history_hours: Option<u32>,
     /// Where all new snapshots are stored. `None` stands for the installation's storage.
     pub bucket: Option<ProjectBucket>,
 }
@@ -121,16 +123,22 @@ pub fn safety_name(tenant: &str, now: Timestamp, id: &str) -> String {
     format!("{prefix}{id:.5}{SAFETY_SUFFIX}")
 }
 
+/// Returns the newest version of Kubernetes that may be writing the objects of a tenant cluster.
+pub fn written_version(tenant: &VirtualClusterInstance) -> &str {
+    let status = &tenant.status;
+    // The target of an upgrade that is pending or was rolled back would make a snapshot too new to restore.
+    let is_upgrading = status.conditions.iter().any(|c| c.reason == "Upgrading");
+    match status.target_kubernetes_version.as_str() {
+        target if is_upgrading && !target.is_empty() => target,
+        _ => &status.kubernetes_version,
+    }
+}
+
 /// Records what a restore needs to know about the tenant cluster that a snapshot is taken of. `written` is its
 /// stored document.
 pub fn record_source(status: &mut SnapshotStatus, tenant: &VirtualClusterInstance, written: &Value) {
     let source = &tenant.status;
-    // The target of an upgrade that is pending or was rolled back would make the snapshot too new to restore.
-    let is_upgrading = source.conditions.iter().any(|c| c.reason == "Upgrading");
-    status.kubernetes_version = match source.target_kubernetes_version.as_str() {
-        target if is_upgrading && !target.is_empty() => target.to_owned(),
-        _ => source.kubernetes_version.clone(),
-    };
+    written_version(tenant).clone_into(&mut status.kubernetes_version);
     status.runtime = source.runtime;
     status.service_cidr.clone_from(&source.service_cidr);
     status.pod_cidr.clone_from(&source.pod_cidr);

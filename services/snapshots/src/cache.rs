@@ -1,9 +1,12 @@
 //! The tenant clusters and their snapshots.
 
 use hanse_api::Conditions;
+use hanse_api::access::Project;
 use hanse_api::fleet::backup_schedule::{BACKUP_SCHEDULE_NAME, BackupSchedule};
+use hanse_api::fleet::residency::Residency;
 use hanse_api::fleet::uptime::Uptime;
-use hanse_api::kinds::{BACKUP_SCHEDULES, SNAPSHOTS, UPTIMES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{BACKUP_SCHEDULES, PROJECTS, SNAPSHOTS, UPTIMES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::services::Snapshot;
 use hanse_api::services::retention::{Retention, Schedule};
 use hanse_api::services::snapshot::CONDITION_SCHEDULED_SNAPSHOTS;
@@ -22,8 +25,12 @@ pub struct SnapshotCache {
     pub(crate) uptime: KindCache<Uptime>,
     settings: KindCache<SnapshotSettings>,
     defaults: KindCache<BackupSchedule>,
+    /// By the name of the project.
+    residencies: KindCache<Residency>,
     /// The tenant clusters by tenant key.
     by_key: Index<ObjectRef>,
+    /// The snapshots by tenant key.
+    snapshots_by_key: Index<ObjectRef>,
 }
 
 /// The schedule that a tenant cluster follows.
@@ -41,11 +48,13 @@ pub(crate) fn tenant_key(snapshot: &Snapshot) -> ObjectRef {
     ObjectRef::new(namespace, &snapshot.spec.tenant_uid)
 }
 
-/// Returns the bytes that a snapshot has in the installation's storage.
+/// Returns the bytes that a snapshot and its changes have in the installation's storage.
 pub(crate) fn stored_bytes(snapshot: &Snapshot) -> u64 {
-    let file = snapshot.status.file.as_ref();
-    file.filter(|_| snapshot.status.bucket.is_none())
-        .map_or(0, |file| file.size_bytes)
+    let status = &snapshot.status;
+    let Some(file) = status.file.as_ref().filter(|_| status.bucket.is_none()) else {
+        return 0;
+    };
+    file.size_bytes + status.changes.as_ref().map_or(0, |changes| changes.bytes())
 }
 
 impl SnapshotCache {
@@ -84,10 +93,45 @@ impl SnapshotCache {
 
     /// Returns the snapshots of the tenant cluster with this key. The finished ones are ordered oldest first.
     pub(crate) fn snapshots_of(&self, key: &ObjectRef) -> Vec<&CachedObject<Snapshot>> {
-        let all = self.snapshots.of_namespace(&key.namespace);
-        let mut own: Vec<_> = all.filter(|cached| cached.object.spec.tenant_uid == key.name).collect();
+        let names = self.snapshots_by_key.get(key).iter();
+        let mut own: Vec<_> = names.filter_map(|name| self.snapshots.get(name)).collect();
         own.sort_by_key(|cached| cached.object.status.sequence);
         own
+    }
+
+    /// Returns the number of hours that the history of a tenant cluster covers, or 0 if it has none.
+    pub(crate) fn history_hours(&self, tenant: &VirtualClusterInstance, settings: &SnapshotSettings) -> u32 {
+        if settings.is_disabled || unsupported_reason(tenant).is_some() {
+            return 0;
+        }
+
+        let defaults = self.defaults.get_by_name(BACKUP_SCHEDULE_NAME);
+        let default_hours = defaults.map_or(0, |defaults| defaults.object.spec.history_hours);
+        settings.history_hours.unwrap_or(default_hours)
+    }
+
+    /// Returns true if the tenant cluster with this key has changes that the lease of `region` handles.
+    pub(crate) fn has_changes_in(&self, key: &ObjectRef, region: &str) -> bool {
+        let names = self.snapshots_by_key.get(key).iter();
+        let mut snapshots = names.filter_map(|name| self.snapshots.object(name));
+        snapshots.any(|snapshot| snapshot.status.changes.is_some() && snapshot.status.region == region)
+    }
+
+    /// Returns the residency of the project with this namespace, or `None` if that cannot be decoded.
+    pub(crate) fn residency(&self, namespace: &str) -> Option<Residency> {
+        let project = ObjectRef::cluster_scoped(project_of_namespace(namespace).unwrap_or_default());
+        let residency = self.residencies.object(&project).cloned().unwrap_or_default();
+        (!self.residencies.is_unreadable(&project)).then_some(residency)
+    }
+
+    /// Returns true if more of a project's data may be stored beside one of its snapshots.
+    pub(crate) fn residency_allows(&self, snapshot: &Snapshot) -> bool {
+        let Some(residency) = self.residency(snapshot.namespace()) else {
+            return false;
+        };
+
+        let is_verifiable = snapshot.status.bucket.is_none() || !residency.is_bound();
+        is_verifiable && residency.allows_region(&snapshot.status.region)
     }
 
     /// Returns true if a restore needs the snapshot.
@@ -125,7 +169,21 @@ impl SnapshotCache {
         let help = "Size of the snapshots in the installation's storage.";
         let bytes: u64 = self.snapshots.objects().map(stored_bytes).sum();
         let stored = gauge_value("hanse_snapshot_storage_bytes", help, bytes);
-        vec![stored, failing("project", true), failing("installation", false)]
+
+        let help = "Tenant clusters whose changes should be archived, but are not.";
+        let histories = self
+            .tenants
+            .objects()
+            .filter_map(|tenant| tenant.status.history.as_ref());
+        let count = histories.filter(|history| !history.problem.is_empty()).count();
+        let histories = gauge_value("hanse_histories_failing", help, count as u64);
+
+        vec![
+            stored,
+            failing("project", true),
+            failing("installation", false),
+            histories,
+        ]
     }
 }
 
@@ -143,8 +201,20 @@ impl Cache for SnapshotCache {
                 c.defaults.apply(delta);
                 c.tenant_keys()
             })
+            .on(PROJECTS, |c, delta| {
+                let residency = |project: &Project| project.spec.residency.clone();
+                if !c.residencies.summarize(delta, residency) {
+                    return Vec::new();
+                }
+
+                let namespace = project_namespace(&delta.key.name);
+                let tenants = c.tenants.of_namespace(&namespace);
+                Vec::from_iter(tenants.map(|tenant| ObjectRef::new(&namespace, &tenant.object.metadata.uid)))
+            })
             .on(SNAPSHOTS, |c, delta| {
                 let before = c.snapshots.apply(delta);
+                let key = c.snapshots.object(&delta.key).map(tenant_key);
+                c.snapshots_by_key.set(&delta.key, key);
                 delta.object().or(before).as_deref().map(tenant_key)
             })
             .on(VIRTUAL_CLUSTER_INSTANCES, |c, delta| {

@@ -2,7 +2,8 @@
 //! A snapshot from before the retirement of an encryption key that has been deleted counts as damaged.
 //!
 //! **Flow.** The files of a tenant cluster's snapshots are checked every hour, before each further snapshot completes,
-//! and when a restore cannot read one. The result is the phase `Completed` or `Unreadable`.
+//! and when a restore cannot read one. The result is the phase `Completed` or `Unreadable`. For the changes after a
+//! snapshot, it is their `readError`.
 //!
 //! **Caveats.** A routine check compares only the key and the size. A file is read to its end only if it is about to
 //! replace another one, or if a restore has failed. An error of the whole storage changes no phase.
@@ -10,16 +11,19 @@
 use crate::cache::{SnapshotCache, tenant_key};
 use crate::error::SnapshotError;
 use crate::files::Files;
+use crate::records::latest_version;
 use crate::retention::{as_copy, retention_of};
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::services::Snapshot;
+use hanse_api::services::history::ChangeArchive;
 use hanse_api::services::retention::StoredCopy;
 use hanse_api::services::snapshot::SnapshotPhase;
 use hanse_api::services::snapshot_rules::has_file;
 use hanse_base::clock::timeout;
 use hanse_controller::{ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::retry_on_conflict;
+use hanse_storage::StorageError;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,6 +98,85 @@ pub(crate) async fn check(
     let deadline = ctx.clock.mono() + CHECK_TIMEOUT;
     for snapshot in snapshots {
         check_until(ctx, files, snapshot, depth, deadline).await?;
+        Box::pin(check_changes_until(ctx, files, snapshot, depth, deadline)).await?;
+    }
+    Ok(())
+}
+
+/// Checks the files of the changes after `snapshot` for at most [`CHECK_TIMEOUT`], and updates their `readError`.
+pub(crate) async fn check_changes(
+    ctx: &StepCtx,
+    files: &Files,
+    snapshot: &Snapshot,
+    depth: Depth,
+) -> Result<(), StepError> {
+    check_changes_until(ctx, files, snapshot, depth, ctx.clock.mono() + CHECK_TIMEOUT).await
+}
+
+async fn check_changes_until(
+    ctx: &StepCtx,
+    files: &Files,
+    snapshot: &Snapshot,
+    depth: Depth,
+    deadline: Duration,
+) -> Result<(), StepError> {
+    let Some(checked) = snapshot.status.changes.as_deref() else {
+        return Ok(());
+    };
+
+    let left = deadline.saturating_sub(ctx.clock.mono());
+    let read = Box::pin(read_changes(files, snapshot, checked, depth));
+    let result = timeout(ctx.clock.as_ref(), left, read).await;
+    let problem = match result.unwrap_or_else(|elapsed| Err(StorageError::from(elapsed).into())) {
+        Ok(()) => String::new(),
+        Err(SnapshotError::Storage(error)) if error.is_bad_file() => error.to_string(),
+        Err(error) => {
+            tracing::debug!(snapshot = snapshot.name(), %error, "cannot check the files of changes");
+            return Ok(());
+        }
+    };
+
+    if problem.is_empty() == checked.read_error.is_empty() {
+        return Ok(());
+    }
+    retry_on_conflict(|| Box::pin(try_set_read_error(ctx, snapshot, checked, &problem))).await
+}
+
+async fn read_changes(
+    files: &Files,
+    snapshot: &Snapshot,
+    changes: &ChangeArchive,
+    depth: Depth,
+) -> Result<(), SnapshotError> {
+    let storage = files.storage(snapshot).await?;
+    for file in &changes.files {
+        match depth {
+            Depth::Size if changes.read_error.is_empty() => storage.check_size(file).await?,
+            Depth::Size | Depth::Content => storage.verify(file).await?,
+        }
+    }
+    Ok(())
+}
+
+/// Records the result of a check, unless a merge has replaced some of the `checked` files since.
+async fn try_set_read_error(
+    ctx: &StepCtx,
+    snapshot: &Snapshot,
+    checked: &ChangeArchive,
+    problem: &str,
+) -> Result<(), StepError> {
+    if let Some(mut latest) = latest_version(&ctx.objects, snapshot).await?
+        && let Some(changes) = &mut latest.status.changes
+        && changes.files.starts_with(&checked.files)
+    {
+        problem.clone_into(&mut changes.read_error);
+        ctx.commit(vec![latest.update()?]).await?;
+        tracing::warn!(
+            namespace = snapshot.namespace(),
+            snapshot = snapshot.name(),
+            problem,
+            "the state of the files of changes has changed"
+        );
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use crate::change_file::{Fold, LastValues};
 use crate::error::SnapshotError;
 use crate::files::Files;
-use bytes::Bytes;
+use crate::records::latest_version;
 use futures::TryStreamExt as _;
 use hanse_api::Timestamp;
 use hanse_api::services::Snapshot;
@@ -13,9 +13,10 @@ use hanse_base::clock::Clock;
 use hanse_base::simulation::{block_on, spawn_blocking};
 use hanse_state::backup::format::BackupEntry;
 use hanse_state::backup::{BackupError, BackupReader};
-use hanse_state::objects::{Conflict as _, Objects, Stored};
+use hanse_state::objects::{Conflict as _, Objects};
 use hanse_state::pb::KeyValue;
 use hanse_storage::{ByteStream, StorageError};
+use std::fmt::Display;
 use std::io::{self, Read};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
@@ -210,7 +211,7 @@ async fn wait_for_archive(
 ) -> Result<ChangeArchive, SnapshotError> {
     let deadline = clock.mono() + ARCHIVE_TIMEOUT;
     loop {
-        let mut latest = reload(objects, snapshot).await?;
+        let mut latest = latest_version(objects, snapshot).await?.ok_or(SnapshotError::Deleted)?;
         let archive = latest.status.changes.as_deref_mut().ok_or(NotRestorable::NoHistory)?;
         if archive.covers(at) {
             return Ok(archive.clone());
@@ -232,13 +233,6 @@ async fn wait_for_archive(
     }
 }
 
-async fn reload(objects: &Objects, snapshot: &Snapshot) -> Result<Box<Stored<Snapshot>>, SnapshotError> {
-    let snapshots = objects.api::<Snapshot>().within(snapshot.namespace());
-    let latest = snapshots.get_opt(snapshot.name()).await?;
-    let latest = latest.filter(|latest| latest.metadata.uid == snapshot.metadata.uid);
-    latest.map(Box::new).ok_or(SnapshotError::Deleted)
-}
-
 fn refusal(archive: &ChangeArchive, wanted: Timestamp) -> NotRestorable {
     let intervals = archive.intervals.iter();
     match intervals.min_by_key(|interval| interval.distance(wanted)) {
@@ -257,25 +251,21 @@ async fn fold(
     archive: &ChangeArchive,
     at: Timestamp,
 ) -> Result<LastValues, SnapshotError> {
-    let unreadable = |cause: String| SnapshotError::Unreadable(format!("cannot read the archived changes: {cause}"));
     let storage = files.storage(snapshot).await?;
 
     let mut fold = Fold::new(at);
     for file in &archive.files {
-        let mut content = storage.get(file).await.map_err(|error| unreadable(error.to_string()))?;
-        loop {
-            let chunk: Option<Bytes> = content
-                .try_next()
-                .await
-                .map_err(|error| unreadable(error.to_string()))?;
-            let Some(chunk) = chunk else {
-                break;
-            };
-            fold.push(&chunk).map_err(|error| unreadable(error.to_string()))?;
+        let mut content = storage.get(file).await.map_err(unreadable)?;
+        while let Some(chunk) = content.try_next().await.map_err(unreadable)? {
+            fold.push(&chunk).map_err(unreadable)?;
         }
         if fold.is_complete() {
             break;
         }
     }
-    fold.finish().ok_or_else(|| unreadable("they are truncated".to_owned()))
+    fold.finish().ok_or_else(|| unreadable("they are truncated"))
+}
+
+fn unreadable(cause: impl Display) -> SnapshotError {
+    SnapshotError::Unreadable(format!("cannot read the archived changes: {cause}"))
 }

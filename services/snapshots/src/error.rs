@@ -40,6 +40,9 @@ pub enum SnapshotError {
     /// The project is bound to regions, and the snapshot is for its own bucket.
     #[error("{}", hanse_api::fleet::residency::OWN_BUCKET_PROBLEM)]
     OwnBucket,
+    /// The project was bound to regions after a snapshot was taken elsewhere.
+    #[error("the project's data may no longer be stored there; its history continues with a new snapshot")]
+    OtherRegion,
     /// The snapshot has not completed.
     #[error("the snapshot has no file; use one that has completed")]
     NoFile,
@@ -77,6 +80,7 @@ impl SnapshotError {
             | Self::NotRestorable(_)
             | Self::LimitsUnreadable(_)
             | Self::OwnBucket
+            | Self::OtherRegion
             | Self::NoFile
             | Self::TenantDeleted
             | Self::Interrupted(_)

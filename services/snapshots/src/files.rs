@@ -81,14 +81,14 @@ impl Files {
         Ok(self.storage(snapshot).await?.get(file).await?)
     }
 
-    /// Deletes the file of a snapshot, and whatever its other attempts have left.
+    /// Deletes the file of a snapshot, its changes, and whatever its other attempts have left.
     pub(crate) async fn delete(&self, snapshot: &Snapshot) -> Result<(), SnapshotError> {
         let status = &snapshot.status;
         let storage = self.storage(snapshot).await?;
         if let Some(file) = &status.file {
             storage.delete(file).await?;
         }
-        if status.attempts > u32::from(status.file.is_some()) {
+        if status.changes.is_some() || status.attempts > u32::from(status.file.is_some()) {
             storage.delete_folder(&folder(snapshot), None).await?;
         }
         Ok(())

@@ -5,6 +5,8 @@
 //!   `failure_budget` slows down a tenant cluster whose snapshots keep failing.
 //! - [`schedules`], [`retention`]: request scheduled snapshots, and delete old ones.
 //! - `checks`: notices files that are lost or damaged.
+//! - `history`: archives the changes after snapshots, in the format of `change_file`.
+//! - `contents`: reads a snapshot, or a time after it.
 //! - [`restore`]: restores and clones tenant clusters, and imports backup files for that.
 //! - `files`, `records`, `cache`: access to the files, to the stored objects and to their cache.
 
@@ -15,6 +17,7 @@ mod contents;
 mod error;
 mod failure_budget;
 mod files;
+mod history;
 mod metrics;
 mod queue;
 mod records;
@@ -41,6 +44,7 @@ pub use transfers::Transfers;
 use checks::Checks;
 use hanse_controller::{Manager, Scope};
 use hanse_telemetry::metrics::Registry;
+use history::{Archiver, HistoryPlanner};
 use restore::RestoreCache;
 use std::sync::Arc;
 
@@ -72,9 +76,12 @@ pub fn register(manager: &mut Manager, files: Files, registry: &Registry) {
             region: region.to_owned(),
         };
         tenure.run(cache, checks);
+        let archiver = Archiver::new(tenure, files.clone(), region, metrics.clone(), Arc::clone(cache));
+        tenure.run(cache, archiver);
         if region.is_empty() {
             tenure.run(cache, Schedules);
             tenure.run(cache, SnapshotRetention);
+            tenure.run(cache, HistoryPlanner);
         }
     });
 }

@@ -9,6 +9,9 @@ pub struct SnapshotMetrics {
     finished: IntCounterVec,
     pub(crate) duration: Histogram,
     pub(crate) abandoned: IntCounter,
+    pub(crate) archived_bytes: IntCounter,
+    pub(crate) history_failures: IntCounter,
+    pub(crate) history_gaps: IntCounter,
 }
 
 impl SnapshotMetrics {
@@ -20,10 +23,20 @@ impl SnapshotMetrics {
         let help = "Deleted snapshots whose file could not be deleted.";
         let abandoned = metrics::counter("hanse_snapshot_files_abandoned_total", help);
 
+        let help = "Size of the changes that were archived.";
+        let archived_bytes = metrics::counter("hanse_history_archived_bytes_total", help);
+        let help = "Attempts to archive changes that have failed.";
+        let history_failures = metrics::counter("hanse_history_failures_total", help);
+        let help = "Interruptions after which the times of some changes were not known.";
+        let history_gaps = metrics::counter("hanse_history_gaps_total", help);
+
         let all = Self {
             finished: metrics::register(registry, finished),
             duration: metrics::register(registry, duration),
             abandoned: metrics::register(registry, abandoned),
+            archived_bytes: metrics::register(registry, archived_bytes),
+            history_failures: metrics::register(registry, history_failures),
+            history_gaps: metrics::register(registry, history_gaps),
         };
 
         // Every series is exported from the start, with a count of zero.

@@ -1,11 +1,50 @@
 //! Linearizable reads, for the steps that cannot rely on the cache.
 
 use crate::cache::stored_bytes;
+use bytes::Bytes;
+use hanse_api::access::limits::SNAPSHOT_STORAGE_BYTES;
 use hanse_api::kinds::SNAPSHOTS;
 use hanse_api::services::Snapshot;
+use hanse_api::services::snapshot::SnapshotTrigger;
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_controller::limits::project_limits;
 use hanse_controller::{StepCtx, StepError};
-use hanse_state::objects::{ObjectError, Objects, Op};
+use hanse_state::objects::{ObjectError, Objects, Op, Stored};
+use hanse_state::{Access, StoreError, pb};
+
+/// Histories leave this fraction of a project's limit to the other snapshots, without which no restore can be undone.
+const RESERVE_DIVISOR: u64 = 4;
+
+/// Reads a snapshot again. Returns `None` if it no longer exists.
+pub(crate) async fn latest_version(
+    objects: &Objects,
+    snapshot: &Snapshot,
+) -> Result<Option<Box<Stored<Snapshot>>>, ObjectError> {
+    let snapshots = objects.api::<Snapshot>().within(snapshot.namespace());
+    let latest = snapshots.get_opt(snapshot.name()).await?;
+    let latest = latest.filter(|latest| latest.metadata.uid == snapshot.metadata.uid);
+    Ok(latest.map(Box::new))
+}
+
+/// Returns a revision that has every acknowledged write of a key space. Fails if the key space is closed.
+pub(crate) async fn current_revision(ctx: &StepCtx, access: &Access) -> Result<i64, StoreError> {
+    let request = pb::RangeRequest {
+        key: Bytes::from_static(b"\0"),
+        ..Default::default()
+    };
+    let response = ctx.tenants.range(access, request).await?;
+    Ok(response.header.unwrap_or_default().revision)
+}
+
+/// Returns the size that a project's snapshots may reach with the files of `snapshot`.
+pub(crate) async fn byte_limit(ctx: &StepCtx, snapshot: &Snapshot) -> Result<u64, StepError> {
+    let limits = project_limits(ctx, snapshot.namespace()).await?.limits;
+    let max = limits.get(&SNAPSHOT_STORAGE_BYTES);
+    if snapshot.status.trigger == SnapshotTrigger::History {
+        return Ok(max - max / RESERVE_DIVISOR);
+    }
+    Ok(max)
+}
 
 /// Fails with a conflict if `matches` is true for a tenant cluster in `namespace`, and also if one is undecodable.
 pub(crate) async fn require_no_tenant(

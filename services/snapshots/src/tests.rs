@@ -130,6 +130,8 @@ fn invalid_and_unsupported_settings_are_rejected() {
             "retention.maxSnapshots",
         ),
         ("schedule: '@daily', volumes: {enabled: true}", "volumes.enabled"),
+        ("historyHours: 169", "historyHours"),
+        ("historyHours: 1, enabled: false", "enabled"),
         ("storage: {type: oci}", "storage.type"),
         ("storage: {s3: {url: 's3://bucket'}}", "storage.s3.url"),
         ("storage: {type: s3, s3: {url: /etc}}", "storage.s3.url"),

@@ -20,25 +20,26 @@ use crate::failure_budget::FailureBudget;
 use crate::files::{Files, folder};
 use crate::metrics::SnapshotMetrics;
 use crate::queue::FairQueue;
-use crate::records::{require_no_tenant, reserve};
+use crate::records::{byte_limit, current_revision, require_no_tenant, reserve};
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use hanse_api::Timestamp;
 use hanse_api::access::Project;
-use hanse_api::access::limits::{SNAPSHOT_STORAGE_BYTES, UNLIMITED};
+use hanse_api::access::limits::UNLIMITED;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_of_namespace;
 use hanse_api::services::Snapshot;
+use hanse_api::services::history::ChangeArchive;
 use hanse_api::services::snapshot::{FINALIZER_SNAPSHOT, SnapshotPhase, SnapshotStatus, SnapshotTrigger};
 use hanse_api::services::snapshot_rules::{is_used_by, record_source};
 use hanse_api::services::storage::StoredFile;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_base::clock::timeout;
-use hanse_controller::limits::project_limits;
 use hanse_controller::{
     COMMIT_TIMEOUT, CachedObject, Commit, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome,
     key_of, update_or_remove,
 };
+use hanse_state::Access;
 use hanse_state::objects::{ObjectError, ObjectKey, Op, Stored, retry_on_conflict};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -67,6 +68,13 @@ pub struct Transfers {
     uploads: FairQueue,
     deletions: FairQueue,
     failures: FailureBudget,
+}
+
+/// The result of an upload.
+struct Uploaded {
+    file: StoredFile,
+    /// For a snapshot of the history, the start of its changes.
+    changes: Option<Box<ChangeArchive>>,
 }
 
 /// A step of the `snapshot_files` controller.
@@ -304,7 +312,7 @@ impl Transfers {
             self.metrics.finished(snapshot.status.trigger, result.is_ok()).inc();
             let elapsed = ctx.clock.mono().saturating_sub(started);
             match &result {
-                Ok(_) => self.metrics.duration.observe(elapsed.as_secs_f64()),
+                Ok(()) => self.metrics.duration.observe(elapsed.as_secs_f64()),
                 Err(error) => {
                     self.failures.charge(&snapshot.spec.tenant_uid, ctx.clock.mono());
                     tracing::warn!(namespace, snapshot = snapshot.metadata.name, error, "snapshot failed");
@@ -323,12 +331,12 @@ impl Transfers {
         &self,
         ctx: &StepCtx,
         snapshot: &Snapshot,
-        uploaded: &Result<StoredFile, String>,
+        uploaded: &Result<Uploaded, String>,
         describe: &(dyn Fn(&mut SnapshotStatus) + Sync),
-    ) -> Result<(StepOutcome, Result<StoredFile, String>), StepError> {
-        let mut result = uploaded.clone();
+    ) -> Result<(StepOutcome, Result<(), String>), StepError> {
+        let mut result = uploaded.as_ref().map_err(String::clone);
         let mut guard = None;
-        if let Ok(file) = uploaded
+        if let Ok(Uploaded { file, .. }) = uploaded
             && snapshot.status.bucket.is_none()
         {
             let (_, max) = self.quota(ctx, snapshot.namespace(), snapshot).await?;
@@ -339,15 +347,17 @@ impl Transfers {
         }
 
         let change = |status: &mut SnapshotStatus| {
-            status.file = result.as_ref().ok().cloned();
             match &result {
-                Ok(file) => {
+                Ok(Uploaded { file, changes }) => {
                     status.phase = SnapshotPhase::Completed;
+                    status.file = Some(file.clone());
+                    status.changes.clone_from(changes);
                     status.bytes = file.size_bytes;
                     status.message.clear();
                 }
                 Err(message) => {
                     status.phase = SnapshotPhase::Failed;
+                    status.file = None;
                     status.bytes = 0;
                     status.message.clone_from(message);
                 }
@@ -356,7 +366,7 @@ impl Transfers {
         };
         let outcome = try_update_status(ctx, snapshot, guard, &change).await?;
 
-        if let Ok(file) = uploaded
+        if let Ok(Uploaded { file, .. }) = uploaded
             && result.is_err()
         {
             let discard = async {
@@ -367,7 +377,7 @@ impl Transfers {
                 tracing::warn!(%error, "a file beyond the quota stays until its snapshot is deleted");
             }
         }
-        Ok((outcome, result))
+        Ok((outcome, result.map(drop)))
     }
 
     /// Returns the bytes that the project has in the snapshot's storage, and their limit.
@@ -375,19 +385,14 @@ impl Transfers {
         if snapshot.status.bucket.is_some() {
             return Ok((0, UNLIMITED));
         }
-        let limits = project_limits(ctx, namespace).await?.limits;
+        let max = byte_limit(ctx, snapshot).await?;
         let used = self.cache.read(|cache| cache.stored_bytes(namespace));
-        Ok((used, limits.get(&SNAPSHOT_STORAGE_BYTES)))
+        Ok((used, max))
     }
 
-    async fn upload(
-        &self,
-        ctx: &StepCtx,
-        snapshot: &Snapshot,
-        used: u64,
-        max: u64,
-    ) -> Result<StoredFile, SnapshotError> {
+    async fn upload(&self, ctx: &StepCtx, snapshot: &Snapshot, used: u64, max: u64) -> Result<Uploaded, SnapshotError> {
         let storage = self.files.storage(snapshot).await?;
+        let changes = start_changes(ctx, snapshot).await?;
         let backup = self.files.sources.backup(&snapshot.spec.tenant_uid).await;
 
         let written = Arc::new(AtomicU64::new(0));
@@ -416,7 +421,7 @@ impl Transfers {
         if snapshot.status.trigger != SnapshotTrigger::Manual {
             storage.verify(&file).await?;
         }
-        Ok(file)
+        Ok(Uploaded { file, changes })
     }
 
     async fn delete(
@@ -465,7 +470,22 @@ impl Transfers {
     }
 }
 
-async fn within<T>(
+/// Returns the empty changes of a snapshot that starts a chain, before its data is read. The first changes may then be
+/// in the snapshot too, which does not affect the result of applying them.
+async fn start_changes(ctx: &StepCtx, snapshot: &Snapshot) -> Result<Option<Box<ChangeArchive>>, SnapshotError> {
+    if snapshot.status.trigger != SnapshotTrigger::History {
+        return Ok(None);
+    }
+
+    let access = Access::tenant(snapshot.spec.tenant_uid.as_str());
+    let revision = current_revision(ctx, &access).await.map_err(SnapshotError::Store)?;
+    Ok(Some(Box::new(ChangeArchive {
+        revision,
+        ..ChangeArchive::default()
+    })))
+}
+
+pub(crate) async fn within<T>(
     ctx: &StepCtx,
     minutes: u64,
     transfer: impl Future<Output = Result<T, SnapshotError>>,

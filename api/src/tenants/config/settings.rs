@@ -111,7 +111,10 @@ const KEYS: &[(&str, &str)] = &[
     ("sleep.auto", "afterInactivity exclude schedule timezone wakeup"),
     ("sleep.auto.wakeup", "schedule"),
     ("snapshots", "auto"),
-    ("snapshots.auto", "enabled retention schedule storage timezone volumes"),
+    (
+        "snapshots.auto",
+        "enabled historyHours retention schedule storage timezone volumes",
+    ),
     ("snapshots.auto.retention", "maxSnapshots period"),
     ("sync", "fromHost toHost"),
     (

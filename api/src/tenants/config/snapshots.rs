@@ -5,6 +5,7 @@ use super::reader::Reader;
 use super::unsupported::report_remaining;
 use crate::compatibility::Impact;
 use crate::name::check_subdomain;
+use crate::services::history::MAX_HISTORY_HOURS;
 use crate::services::retention::{MIN_COPIES_FOR_PERIOD, Retention, Schedule, ScheduleError};
 use crate::services::snapshot::ProjectBucket;
 use crate::services::snapshot_rules::SnapshotSettings;
@@ -18,6 +19,8 @@ const DEFAULT_RETENTION: u32 = 30;
 const PERIOD_DAYS: RangeInclusive<u32> = 1..=3650;
 /// Range of `retention.maxSnapshots`.
 const MAX_SNAPSHOTS: RangeInclusive<u32> = MIN_COPIES_FOR_PERIOD..=365;
+/// Range of `historyHours`.
+const HISTORY_HOURS: RangeInclusive<u32> = 0..=MAX_HISTORY_HOURS;
 const STORAGE_TYPE: &str = "auto.storage.type";
 
 /// Takes the whole section out of `values`, so that it never reaches a control plane.
@@ -27,10 +30,13 @@ pub(super) fn read(values: &mut Reader) -> SnapshotSettings {
     let settings = SnapshotSettings {
         is_disabled: section.boolean("auto.enabled") == Some(false),
         schedule: schedule(&mut section),
+        history_hours: number(&mut section, "auto.historyHours", &HISTORY_HOURS),
         bucket: bucket(&mut section),
     };
     if settings.is_disabled && settings.schedule.is_some() {
         section.reject::<()>("auto.enabled", "remove the schedule too, to turn snapshots off");
+    } else if settings.is_disabled && settings.history_hours > Some(0) {
+        section.reject::<()>("auto.enabled", "remove historyHours too, to turn snapshots off");
     }
 
     if section.errors.is_empty() {
@@ -53,8 +59,8 @@ pub(super) fn read(values: &mut Reader) -> SnapshotSettings {
 fn schedule(section: &mut Reader) -> Option<(Schedule, Retention)> {
     let needs_schedule = !section.peek("auto.retention").is_null() || !section.peek("auto.timezone").is_null();
     let retention = Retention {
-        period_days: number(section, "auto.retention.period", &PERIOD_DAYS),
-        max_count: number(section, "auto.retention.maxSnapshots", &MAX_SNAPSHOTS),
+        period_days: number(section, "auto.retention.period", &PERIOD_DAYS).unwrap_or(DEFAULT_RETENTION),
+        max_count: number(section, "auto.retention.maxSnapshots", &MAX_SNAPSHOTS).unwrap_or(DEFAULT_RETENTION),
     };
     let zone = section.string("auto.timezone");
     match section
@@ -69,15 +75,11 @@ fn schedule(section: &mut Reader) -> Option<(Schedule, Retention)> {
     }
 }
 
-fn number(section: &mut Reader, path: &str, range: &RangeInclusive<u32>) -> u32 {
-    let Some(text) = section.string(path) else {
-        return DEFAULT_RETENTION;
-    };
+fn number(section: &mut Reader, path: &str, range: &RangeInclusive<u32>) -> Option<u32> {
+    let text = section.string(path)?;
     let number = text.parse().ok().filter(|number| range.contains(number));
     let reason = format!("must be a whole number from {} to {}", range.start(), range.end());
-    number
-        .or_else(|| section.reject(path, &reason))
-        .unwrap_or(DEFAULT_RETENTION)
+    number.or_else(|| section.reject(path, &reason))
 }
 
 fn bucket(section: &mut Reader) -> Option<ProjectBucket> {

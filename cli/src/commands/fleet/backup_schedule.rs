@@ -18,7 +18,7 @@ pub(crate) struct ScheduleArgs {
     changes: Changes,
     /// Stop taking backups and default snapshots, and keep the existing ones
     #[arg(long, conflicts_with_all = ["cron", "timezone", "retention_days", "max_backups"])]
-    #[arg(conflicts_with_all = ["snapshot_hours", "snapshot_days"])]
+    #[arg(conflicts_with_all = ["snapshot_hours", "snapshot_days", "history_hours"])]
     off: bool,
     #[command(flatten)]
     confirm: ConfirmArgs,
@@ -46,6 +46,9 @@ struct Changes {
     /// Number of days that those snapshots cover [initially: 7]
     #[arg(long, value_name = "DAYS")]
     snapshot_days: Option<u32>,
+    /// Hours within which tenant clusters can be restored to any time by default, or 0 for none [initially: 24]
+    #[arg(long, value_name = "HOURS")]
+    history_hours: Option<u32>,
 }
 
 impl Changes {
@@ -57,6 +60,7 @@ impl Changes {
             max_backups: self.max_backups.unwrap_or(spec.max_backups),
             snapshot_hours: self.snapshot_hours.unwrap_or(spec.snapshot_hours),
             snapshot_days: self.snapshot_days.unwrap_or(spec.snapshot_days),
+            history_hours: self.history_hours.unwrap_or(spec.history_hours),
         }
     }
 }
@@ -88,7 +92,9 @@ async fn change(app: &App, args: &ScheduleArgs) -> Result<()> {
 
     let new = args.changes.applied_to(&old.spec);
     let keeps_fewer_backups = new.retention_days < old.spec.retention_days || new.max_backups < old.spec.max_backups;
-    if keeps_fewer_backups || new.snapshot_days < old.spec.snapshot_days {
+    let keeps_fewer_snapshots =
+        new.snapshot_days < old.spec.snapshot_days || new.history_hours < old.spec.history_hours;
+    if keeps_fewer_backups || keeps_fewer_snapshots {
         let warning = "the backups and snapshots that the new retention does not keep are deleted";
         args.confirm
             .ask(app, warning, "backup schedule", BACKUP_SCHEDULE_NAME)?;
@@ -103,8 +109,12 @@ fn describe(spec: &BackupScheduleSpec) -> String {
         0 => "none by default".to_owned(),
         hours => format!("every {hours} h for {} days, by default", spec.snapshot_days),
     };
+    let history = match spec.history_hours {
+        0 => "none by default".to_owned(),
+        hours => format!("any time within {hours} h, by default"),
+    };
     format!(
-        "Schedule:  {} ({})\nRetention: {} days, in at most {} backups\nSnapshots: {snapshots}\n",
+        "Schedule:  {} ({})\nRetention: {} days, in at most {} backups\nSnapshots: {snapshots}\nHistory:   {history}\n",
         spec.schedule, spec.timezone, spec.retention_days, spec.max_backups
     )
 }

@@ -43,7 +43,7 @@ const PUBLIC_FIELDS: [(KindName, &str); 11] = [
     ),
     (
         BACKUP_SCHEDULES,
-        "maxBackups retentionDays schedule snapshotDays snapshotHours timezone",
+        "historyHours maxBackups retentionDays schedule snapshotDays snapshotHours timezone",
     ),
     (PRICE_LISTS, "controlPlaneHour cpuHour currency gpuHour memoryGiBHour"),
 ];

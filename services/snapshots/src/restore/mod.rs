@@ -23,6 +23,7 @@ mod rules;
 mod tests;
 
 pub use import::Importer;
+pub(crate) use rules::is_never_restored;
 
 use crate::error::SnapshotError;
 use crate::files::Files;

@@ -78,6 +78,13 @@ struct Metadata {
     labels: BTreeMap<String, String>,
 }
 
+/// Returns true if neither a tenant nor its clone gets this key from a snapshot.
+pub(crate) fn is_never_restored(key: &[u8]) -> bool {
+    let under = |prefix: &str| key.starts_with(prefix.as_bytes());
+    let is_own = under(OWN_PREFIX) && !RECORD_KEYS.iter().any(|record| key == record.as_bytes());
+    is_own || MACHINE_PREFIXES.into_iter().any(under)
+}
+
 /// Returns the treatment of one key of a snapshot.
 pub(super) fn treatment(stored: &KeyValue, mode: Mode) -> Treatment {
     // Keys with a lease are Events and the addresses of API servers, which expire within an hour.
@@ -92,9 +99,8 @@ pub(super) fn treatment(stored: &KeyValue, mode: Mode) -> Treatment {
     let under = |prefix: &str| stored.key.starts_with(prefix.as_bytes());
     let ends = |suffix: &str| stored.key.ends_with(suffix.as_bytes());
     let is_of_source = under(MAPPINGS_PREFIX) || under("/registry/configmaps/") && CA_CONFIG_MAPS.into_iter().any(ends);
-    let is_own = under(OWN_PREFIX) && !RECORD_KEYS.iter().any(|key| stored.key == key.as_bytes());
 
-    if is_own || MACHINE_PREFIXES.into_iter().any(under) || is_clone && is_of_source {
+    if is_never_restored(&stored.key) || is_clone && is_of_source {
         return Treatment::Skip;
     }
     let emptied = under("/registry/secrets/").then(|| without_issued_data(&stored.value, is_clone));

@@ -26,7 +26,7 @@ import {
 } from './model';
 import { FailureNotice, RestoreNotice, Schedule } from './status';
 
-const TRIGGERS = { Manual: 'Manual', Schedule: 'Schedule', Restore: 'Before a restore' };
+const TRIGGERS = { Manual: 'Manual', Schedule: 'Schedule', Restore: 'Before a restore', History: 'History' };
 
 const timeOf = ({ metadata, status }: Snapshot) => status?.takenAt ?? metadata.creationTimestamp;
 const problemOf = ({ status }: Snapshot) => status?.deletionError ?? status?.message;

@@ -1,0 +1,4 @@
+//! Tests of the history.
+
+mod plans;
+mod restores;
