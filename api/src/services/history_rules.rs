@@ -3,6 +3,7 @@
 use super::history::{ChangeArchive, TimeInterval};
 use super::snapshot::Snapshot;
 use super::snapshot_rules::is_restorable;
+use crate::tenants::VirtualClusterInstance;
 use crate::time::Timestamp;
 
 /// Why a time cannot be restored.
@@ -19,6 +20,9 @@ pub enum NotRestorable {
         /// The nearest one that can be restored.
         nearest: Timestamp,
     },
+    /// The time can, but not from the snapshot that the request names.
+    #[error("the snapshot does not have the time {0}; omit its name")]
+    OtherSnapshot(Timestamp),
 }
 
 /// Returns the changes after a snapshot, unless any of its files is known to be unreadable.
@@ -67,9 +71,35 @@ pub fn choose<'a>(
     }
 }
 
+/// Returns the one of the `snapshots` of `tenant` that serves a request for the time `at`. `named` is the snapshot that
+/// the request names, or empty. The time is never later than `now`, so no request waits for changes of the future.
+///
+/// # Errors
+///
+/// Returns an error if `at` cannot be restored, or not from the named snapshot.
+pub fn choose_for_request<'a>(
+    tenant: &VirtualClusterInstance,
+    snapshots: &[&'a Snapshot],
+    named: &str,
+    at: Timestamp,
+    now: Timestamp,
+) -> Result<&'a Snapshot, NotRestorable> {
+    let since = tenant.status.history.as_ref().and_then(|history| history.since);
+    let open_until = since.map(|_| now.floor_to_second());
+    let chosen = choose(snapshots.iter().copied(), at, open_until)?;
+    if named.is_empty() || chosen.name() == named {
+        return Ok(chosen);
+    }
+
+    // A client may repeat the response to a dry run, and two snapshots can have the same time.
+    let own = snapshots.iter().copied().filter(|snapshot| snapshot.name() == named);
+    choose(own, at, None).map_err(|_| NotRestorable::OtherSnapshot(at))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::services::history::HistoryStatus;
     use crate::services::snapshot::SnapshotPhase;
 
     fn second(number: i64) -> Timestamp {
@@ -83,6 +113,7 @@ mod tests {
         });
 
         let mut snapshot = Snapshot::default();
+        snapshot.metadata.name = format!("s{sequence}");
         snapshot.status.phase = SnapshotPhase::Completed;
         snapshot.status.sequence = sequence;
         snapshot.status.changes = Some(Box::new(ChangeArchive {
@@ -122,5 +153,35 @@ mod tests {
         let without_changes = [Snapshot::default()];
         let refusal = choose(&without_changes, second(1), Some(second(2))).err();
         assert_eq!(refusal, Some(NotRestorable::NoHistory));
+    }
+
+    #[test]
+    fn named_snapshot_must_have_the_time_and_never_reaches_into_the_future() {
+        let older = chain(1, &[(10, 60)], "");
+        let newer = chain(2, &[(58, 70)], "");
+        let mut tenant = VirtualClusterInstance::default();
+        tenant.status.history = Some(Box::new(HistoryStatus {
+            since: Some(second(10)),
+            ..HistoryStatus::default()
+        }));
+
+        let future = NotRestorable::OtherTime {
+            wanted: second(99),
+            nearest: second(90),
+        };
+        for (named, at, expected) in [
+            ("", 59, Ok(2)),
+            ("s1", 59, Ok(1)),
+            ("s2", 80, Ok(2)),
+            ("s1", 80, Err(NotRestorable::OtherSnapshot(second(80)))),
+            ("s2", 99, Err(future)),
+        ] {
+            let chosen = choose_for_request(&tenant, &[&older, &newer], named, second(at), second(90));
+            assert_eq!(
+                chosen.map(|snapshot| snapshot.status.sequence),
+                expected,
+                "{named} {at}"
+            );
+        }
     }
 }

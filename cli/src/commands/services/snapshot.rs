@@ -16,6 +16,7 @@ use hanse_api::access::ProjectSecret;
 use hanse_api::kinds::SNAPSHOTS;
 use hanse_api::name::check_label;
 use hanse_api::services::Snapshot;
+use hanse_api::services::history::HistoryStatus;
 use hanse_api::services::snapshot::{CONDITION_SCHEDULED_SNAPSHOTS, SnapshotPhase, SnapshotSpec};
 use hanse_api::services::snapshot_rules::name_prefix;
 use hanse_api::tenants::VirtualClusterInstance;
@@ -37,7 +38,7 @@ pub(crate) enum SnapshotCommand {
     List(ListArgs),
     /// Show a snapshot
     Get(GetArgs),
-    /// Replace the objects of a tenant cluster with those in a snapshot, or clone it
+    /// Replace the objects of a tenant cluster with those in a snapshot or at an earlier time, or clone it
     Restore(SnapshotRestoreArgs),
     /// Delete snapshots and their files
     Delete(DeleteArgs),
@@ -269,7 +270,26 @@ fn schedule_notes(tenant: &VirtualClusterInstance) -> Vec<String> {
     let next = state.and_then(|state| Some(format!("schedule {}: next at {}", state.schedule, state.next_time?)));
     let failure = tenant.status.conditions.unmet(CONDITION_SCHEDULED_SNAPSHOTS);
     let failure = failure.map(|condition| format!("the schedule is failing: {}", condition.message));
-    next.into_iter().chain(failure).collect()
+    let history = tenant.status.history.as_deref();
+    let history = history.map(|history| format!("history: {}", describe_history(history)));
+    next.into_iter().chain(failure).chain(history).collect()
+}
+
+/// Describes the times that `--at` accepts, newest first.
+pub(crate) fn describe_history(history: &HistoryStatus) -> String {
+    let mut times = Vec::from_iter(history.since.map(|time| format!("since {time}")));
+    let newest_first = history.intervals.iter().rev();
+    times.extend(newest_first.map(|interval| format!("from {} to {}", interval.from, interval.until)));
+
+    let restorable = if times.is_empty() {
+        "no time can be restored".to_owned()
+    } else {
+        format!("restorable {}", times.join(", "))
+    };
+    match history.problem.as_str() {
+        "" => restorable,
+        problem => format!("{restorable}; changes are not being archived: {problem}"),
+    }
 }
 
 fn phase(snapshot: &Snapshot) -> String {

@@ -1,19 +1,22 @@
-//! `hanse snapshot restore`: restores a tenant cluster from a snapshot, or clones it.
+//! `hanse snapshot restore`: restores a tenant cluster from a snapshot or to a point in time, or clones it.
 
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::management::path;
 use crate::commands::tenants::create::check_name;
 use crate::confirm::ConfirmArgs;
+use crate::duration::parse_grace_period;
 use crate::flags::{self, OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use clap::Args;
+use hanse_api::Timestamp;
 use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
+use hanse_api::services::history_rules::choose;
 use hanse_api::services::restore::{RestorePhase, RestoreRequest, RestoreStatus};
-use hanse_api::services::snapshot::{Snapshot, SnapshotTrigger};
+use hanse_api::services::snapshot::Snapshot;
 use hanse_api::services::snapshot_rules::is_restorable;
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, VciStatus};
@@ -28,6 +31,9 @@ pub(crate) struct SnapshotRestoreArgs {
     tenant: String,
     /// Name of the snapshot [default: the latest manual or scheduled one]
     snapshot: Option<String>,
+    /// Restore the state at a time such as 2027-01-02T14:05:00Z, or a duration ago such as 10m
+    #[arg(long, value_name = "TIME", value_parser = PointInTime::parse, conflicts_with = "snapshot")]
+    at: Option<PointInTime>,
     #[command(flatten)]
     project: ProjectArgs,
     /// Create a new tenant cluster with this name from the snapshot, and leave the original as it is
@@ -47,6 +53,31 @@ pub(crate) struct SnapshotRestoreArgs {
     output: OutputArgs,
 }
 
+/// The value of `--at`.
+#[derive(Clone, Copy, Debug)]
+enum PointInTime {
+    At(Timestamp),
+    Ago(Duration),
+}
+
+impl PointInTime {
+    fn parse(text: &str) -> std::result::Result<Self, String> {
+        if let Ok(time) = text.parse::<jiff::Timestamp>() {
+            return Ok(Self::At(Timestamp::from_millis(time.as_millisecond())));
+        }
+        let forms = "must be a time with its zone such as 2027-01-02T14:05:00Z, or a duration such as 10m";
+        parse_grace_period(text).map(Self::Ago).map_err(|_| forms.to_owned())
+    }
+
+    fn resolve(self, now: Timestamp) -> Timestamp {
+        let time = match self {
+            Self::At(time) => time,
+            Self::Ago(duration) => now.minus(duration),
+        };
+        time.floor_to_second()
+    }
+}
+
 /// Runs `hanse snapshot restore`.
 pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()> {
     if let Some(into) = &args.into {
@@ -56,9 +87,11 @@ pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()>
     let name = args.into.as_ref().unwrap_or(&args.tenant);
     let project = &args.project.project;
 
-    let url = format!("{}/restore", source_path(&management, args).await?);
+    let at = args.at.map(|at| at.resolve(app.clock.wall()));
+    let url = format!("{}/restore", source_path(&management, args, at).await?);
     let mut request = RestoreRequest {
         snapshot: args.snapshot.clone().unwrap_or_default(),
+        at,
         into: args.into.clone().unwrap_or_default(),
         skip_safety_snapshot: args.skip_safety_snapshot,
         ..RestoreRequest::default()
@@ -68,24 +101,31 @@ pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()>
         // The response names the snapshot, and repeats the code for the loss that was shown.
         request = send(app, args.confirm.or(true), name, &format!("{url}?dryRun=All"), &request).await?;
         request.id.clear();
+        let source = match at {
+            Some(time) => format!("that it had at {time}"),
+            None => format!("in snapshot {}", request.snapshot),
+        };
         let warning = format!(
-            "this restarts {name}, and replaces its objects with those in snapshot {}; objects that were created \
-             later are deleted, including volume claims",
-            request.snapshot
+            "this restarts {name}, and replaces its objects with those {source}; objects that were created later are \
+             deleted, including volume claims"
         );
         args.confirm.ask(app, &warning, "tenant cluster", name)?;
     }
 
     let RestoreRequest { snapshot, id, .. } = send(app, args.confirm, name, &url, &request).await?;
+    let source = match at {
+        Some(time) => format!("to {time}"),
+        None => format!("from {snapshot}"),
+    };
     let summary = if args.no_wait {
-        format!("{name} is being restored from {snapshot}; see `hanse get {name} --project {project}`")
+        format!("{name} is being restored {source}; see `hanse get {name} --project {project}`")
     } else {
         let restored = wait(app, &management, args, name, &id).await?;
         let next = match restored.safety_snapshot.as_str() {
             "" => format!("use it with `hanse connect {name} --project {project}`"),
             safety => format!("undo this with `hanse snapshot restore {name} {safety} --project {project}`"),
         };
-        format!("{name} restored from {snapshot}; {next}")
+        format!("{name} restored {source}; {next}")
     };
 
     let instance = Instance::tenant(&management, project, name).require().await?;
@@ -112,7 +152,11 @@ async fn send(
 }
 
 /// Returns the path of the tenant cluster, or that of the snapshot to clone if its tenant cluster was deleted.
-async fn source_path(management: &ManagementClient, args: &SnapshotRestoreArgs) -> Result<String> {
+async fn source_path(
+    management: &ManagementClient,
+    args: &SnapshotRestoreArgs,
+    at: Option<Timestamp>,
+) -> Result<String> {
     let namespace = project_namespace(&args.project.project);
     let live = Instance::tenant(management, &args.project.project, &args.tenant)
         .require()
@@ -127,12 +171,19 @@ async fn source_path(management: &ManagementClient, args: &SnapshotRestoreArgs) 
         Err(error) => return Err(live.err().unwrap_or(error)),
     };
     all.retain(|found| found.spec.tenant == args.tenant);
-    all.retain(|found| match &args.snapshot {
-        Some(name) => found.metadata.name == *name,
-        None => is_restorable(found) && found.status.trigger != SnapshotTrigger::Restore,
-    });
+    let chosen = match (at, &args.snapshot) {
+        _ if all.is_empty() => None,
+        (Some(at), _) => Some(choose(&all, at, None).map_err(|refusal| Error::failed(refusal.to_string()))?),
+        (None, Some(name)) => all.iter().find(|found| found.metadata.name == *name),
+        (None, None) => {
+            let is_candidate = |found: &&Snapshot| is_restorable(found) && found.status.trigger.is_default_choice();
+            all.iter()
+                .filter(is_candidate)
+                .max_by_key(|found| found.status.sequence)
+        }
+    };
 
-    match (live, all.iter().max_by_key(|found| found.status.sequence)) {
+    match (live, chosen) {
         (live, None) => live.map(|_| own),
         (Ok(live), Some(found)) if live.metadata.uid == found.spec.tenant_uid => Ok(own),
         (Err(error), Some(_)) if args.into.is_none() => {
@@ -199,4 +250,24 @@ pub(crate) async fn wait_for_data(
         }
     });
     completed.await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_is_a_timestamp_with_a_zone_or_a_duration_before_now() {
+        let now = Timestamp::from_millis(1_700_000_000_700);
+        for (text, expected) in [
+            ("10m", Some("2023-11-14T22:03:20Z")),
+            ("2023-11-14T15:05:00.9+01:00", Some("2023-11-14T14:05:00Z")),
+            ("2023-11-14T15:05:00", None),
+            ("-10m", None),
+            ("yesterday", None),
+        ] {
+            let time = PointInTime::parse(text).ok().map(|at| at.resolve(now).to_string());
+            assert_eq!(time.as_deref(), expected, "{text}");
+        }
+    }
 }

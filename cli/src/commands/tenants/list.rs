@@ -4,6 +4,7 @@ use super::{standby, survival};
 use crate::app::App;
 use crate::client::watch::Changes;
 use crate::client::{Api, Served};
+use crate::commands::services::snapshot::describe_history;
 use crate::flags::{self, OutputArgs, ProjectArgs, ProjectFilterArgs};
 use crate::objects;
 use crate::output::Format;
@@ -289,13 +290,7 @@ pub(crate) fn describe(
         None => line("Phase", phase),
     }
 
-    let meaning = if vci.status.requests.is_pending() {
-        "; this status is from then, with the expected effect of requests that wait for the region"
-    } else {
-        "; this status is from then"
-    };
-    let cut_off = |time| partition::since(time, now) + meaning;
-    line("Cut off", &objects::cell(store.cut_off_since.map(cut_off)));
+    line("Cut off", &objects::cell(describe_cut_off(vci, now)));
     if store.cut_off_since.is_some() && !store.autonomous {
         line("Warning", "it is not confirmed that it still works in its region");
     }
@@ -336,6 +331,10 @@ pub(crate) fn describe(
     line("Store move", migration.as_ref().unwrap_or(&store.error));
     let restore = vci.status.restore.as_deref().filter(|restore| restore.is_active());
     line("Restore", &objects::cell(restore.map(|it| describe_restore(it, now))));
+    line(
+        "History",
+        &objects::cell(vci.status.history.as_deref().map(describe_history)),
+    );
 
     line("Template", &template(vci));
     line("Direct URL", &vci.status.direct_url);
@@ -383,15 +382,21 @@ fn describe_placement(vci: &VirtualClusterInstance) -> Vec<(&'static str, String
     ]
 }
 
+/// Describes how old the status of a tenant cluster is, if its region is cut off.
+fn describe_cut_off(vci: &VirtualClusterInstance, now: Timestamp) -> Option<String> {
+    let time = vci.status.store.cut_off_since?;
+    let meaning = if vci.status.requests.is_pending() {
+        "; this status is from then, with the expected effect of requests that wait for the region"
+    } else {
+        "; this status is from then"
+    };
+    Some(partition::since(time, now) + meaning)
+}
+
 /// Describes a restore that has not ended, with the time that it has spent in its phase.
 fn describe_restore(restore: &RestoreStatus, now: Timestamp) -> String {
-    let source = if restore.from_backup {
-        "a backup".to_owned()
-    } else {
-        format!("snapshot {}", restore.snapshot)
-    };
     let waited = age(now.since(restore.phase_started_at));
-    format!("from {source}: {} (for {waited})", restore.message)
+    format!("from {}: {} (for {waited})", restore.source(), restore.message)
 }
 
 /// Builds the table of failovers and moves. A failover's downtime begins with the last contact with the previous host.

@@ -1,6 +1,7 @@
 //! Snapshots, restores and scheduled backups, with a real S3 server and with faults.
 
 mod encryption;
+mod history;
 mod restore;
 mod scheduled_backups;
 mod snapshots;

@@ -24,18 +24,24 @@ fn secret(metadata: &Value, fields: Value) -> Value {
     secret
 }
 
+/// Returns the region whose server holds the fleet lease. There must be a snapshot.
+pub(super) fn fleet_coordinator(installation: &Installation) -> Option<&'static str> {
+    // Only the fleet's coordinator reports the size of the snapshots.
+    let is_size = |line: &str| line.starts_with("hanse_snapshot_storage_bytes ") && !line.ends_with(" 0");
+    let found = REGIONS.into_iter().zip(installation.gateways()).find(|(_, gateway)| {
+        let metrics = installation.kubectl(MANAGEMENT, &format!("--server=https://{gateway} get --raw /metrics"));
+        metrics.is_ok_and(|metrics| metrics.lines().any(is_size))
+    });
+    found.map(|(region, _)| region)
+}
+
 /// Starts a restore with `command`, and kills the server that is replacing the tenant's data. Returns false if the
 /// restore ended first.
 async fn kill_while_replacing(installation: &Installation, command: &str) -> Result<bool> {
     let client = installation.client(MANAGEMENT).await?;
     let epoch = installation.json("get work")?["status"]["placement"]["epoch"].take();
 
-    // Only the fleet's coordinator reports the size of the snapshots.
-    let is_size = |line: &str| line.starts_with("hanse_snapshot_storage_bytes ") && !line.ends_with(" 0");
-    let coordinator = REGIONS.into_iter().zip(installation.gateways()).find(|(_, gateway)| {
-        let metrics = installation.kubectl(MANAGEMENT, &format!("--server=https://{gateway} get --raw /metrics"));
-        metrics.is_ok_and(|metrics| metrics.lines().any(is_size))
-    });
+    let coordinator = fleet_coordinator(installation);
 
     installation.run(command)?;
     let path = "/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/work";
@@ -43,7 +49,7 @@ async fn kill_while_replacing(installation: &Installation, command: &str) -> Res
         let tenant: Value = client.request(http::Request::get(path).body(Vec::new())?).await?;
         let status = &tenant["status"];
         match (status["restore"]["phase"].as_str(), &coordinator) {
-            (Some("Replacing"), Some((region, _))) if status["placement"]["epoch"] != epoch => {
+            (Some("Replacing"), Some(region)) if status["placement"]["epoch"] != epoch => {
                 installation.process("server", region)?.kill()?;
                 return Ok(true);
             }

@@ -2,6 +2,7 @@
 
 pub mod cost;
 pub mod gitops;
+pub(crate) mod history;
 pub mod metrics;
 pub(crate) mod restore;
 pub mod traces;

@@ -37,14 +37,16 @@ pub(crate) const RESTORE: Subresource = Subresource {
     name: "restore",
     kind: "RestoreRequest",
     verbs: &["create"],
-    description: "Replaces the objects of this tenant cluster with those in `snapshot`, by default the latest. It \
-         saves the current ones first, unless `skipSafetySnapshot` is true. With `into`, it creates a clone of that \
-         name instead. It requires `update`, and cluster-admin inside. `status.restore` shows the progress. If \
-         it can lose volumes or running work, `confirmLoss` must have the code from the refusal.",
+    description: "Replaces the objects of this tenant cluster with those in `snapshot`, by default the latest, or \
+         with those at the time `at`, which must be in `status.history`. It saves the current ones first, unless \
+         `skipSafetySnapshot` is true. With `into`, it creates a clone of that name instead. It requires `update`, \
+         and cluster-admin inside. `status.restore` shows the progress. If it can lose volumes or running work, \
+         `confirmLoss` must have the code from the refusal.",
 };
 /// Discovery information of the `restore` subresource of a snapshot.
 const CLONE: Subresource = Subresource {
-    description: "Creates the tenant cluster `into` from this snapshot, even if the original was deleted.",
+    description: "Creates the tenant cluster `into` from this snapshot, or from the time `at` in its \
+         `status.changes`, even if the original was deleted.",
     ..RESTORE
 };
 

@@ -7,12 +7,14 @@ use crate::admission::{AuthzContext, find};
 use crate::context::Context;
 use crate::kinds::tenants::virtual_cluster_instance::VirtualClusterInstances;
 use crate::request::SpecialRequest;
+use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_api::fleet::intent::Runtime;
 use hanse_api::fleet::store_group::StoreClass;
 use hanse_api::kinds::{KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::services::history_rules::{NotRestorable, choose, choose_for_request};
 use hanse_api::services::restore::{RestorePhase, RestoreRequest, RestoreStatus};
-use hanse_api::services::snapshot::{Snapshot, SnapshotTrigger};
+use hanse_api::services::snapshot::Snapshot;
 use hanse_api::services::snapshot_rules::{self, check_version};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
@@ -103,6 +105,15 @@ impl Call<'_> {
         ))
     }
 
+    fn refuse(&self, refusal: NotRestorable) -> Box<Status> {
+        self.invalid("at", &refusal.to_string())
+    }
+
+    /// Returns the time to restore, as it is stored.
+    fn time(&self) -> Option<Timestamp> {
+        self.sent.at.map(Timestamp::floor_to_second)
+    }
+
     /// Admits the request. Returns the new restore, and the operations that start it.
     async fn prepare(&self) -> ApiResult<(RestoreStatus, Vec<Op>)> {
         let backend = &self.context.backend;
@@ -121,6 +132,9 @@ impl Call<'_> {
             }
             let snapshot = self.snapshot(&info.name, None).await?;
             require_control(authz, &snapshot).await?;
+            if let Some(at) = self.time() {
+                choose([&snapshot.object], at, None).map_err(|refusal| self.refuse(refusal))?;
+            }
             return Box::pin(self.prepare_clone(&snapshot, &Value::Null)).await;
         }
 
@@ -129,9 +143,10 @@ impl Call<'_> {
         require_tenant_control(authz, &tenant).await?;
 
         let uid = &tenant.metadata.uid;
-        let name = match self.sent.snapshot.as_str() {
-            "" => self.latest(uid).await?,
-            name => name.to_owned(),
+        let name = match (self.time(), self.sent.snapshot.as_str()) {
+            (Some(at), _) => self.snapshot_with_time(&tenant, at).await?,
+            (None, "") => self.latest(uid).await?,
+            (None, name) => name.to_owned(),
         };
         let snapshot = self.snapshot(&name, Some(uid)).await?;
         if !self.sent.into.is_empty() {
@@ -170,11 +185,22 @@ impl Call<'_> {
         Ok((restore, vec![tenant.update()?, snapshot.require()]))
     }
 
-    /// Returns the name of a tenant cluster's latest snapshot. Safety snapshots do not count, or repeating a restore
-    /// would undo it.
+    /// Returns the name of the snapshot whose changes have the time `at`.
+    async fn snapshot_with_time(&self, tenant: &VirtualClusterInstance, at: Timestamp) -> ApiResult<String> {
+        let is_own = |found: &Snapshot| found.spec.tenant_uid == tenant.metadata.uid;
+        let own = self.context.api().within(&self.info.namespace).select(is_own).await?;
+        let snapshots = Vec::from_iter(own.iter().map(|found| &found.object));
+
+        let now = self.context.backend.clock.wall();
+        let chosen = choose_for_request(tenant, &snapshots, &self.sent.snapshot, at, now);
+        Ok(chosen.map_err(|refusal| self.refuse(refusal))?.name().to_owned())
+    }
+
+    /// Returns the name of a tenant cluster's latest manual or scheduled snapshot. Safety snapshots do not count, or
+    /// repeating a restore would undo it.
     async fn latest(&self, uid: &str) -> ApiResult<String> {
         let is_candidate = |found: &Snapshot| {
-            let is_regular = found.status.trigger != SnapshotTrigger::Restore;
+            let is_regular = found.status.trigger.is_default_choice();
             found.spec.tenant_uid == uid && snapshot_rules::is_restorable(found) && is_regular
         };
         let all = self.context.api().within(&self.info.namespace);
@@ -214,6 +240,7 @@ impl Call<'_> {
             id: backend.rng.uuid(),
             snapshot: snapshot.metadata.name.clone(),
             snapshot_uid: snapshot.metadata.uid.clone(),
+            at: self.time(),
             snapshot_region: snapshot.status.region.clone(),
             kubernetes_version: written.clone(),
             started_at: backend.clock.wall(),
