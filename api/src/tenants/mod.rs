@@ -1,6 +1,7 @@
 //! Tenant clusters and spaces: their definitions, templates, sleep, upgrades and deletion.
 
 pub mod availability;
+pub mod completion;
 pub mod config;
 pub mod cut_off;
 pub mod definition;

@@ -4,6 +4,7 @@
 //! Such an object is created with a finalizer, which is removed once the inventory has recorded the run. From its
 //! creation on, either the object or the record therefore proves the run, wherever the agent is interrupted.
 
+use hanse_api::tenants::completion;
 use hanse_api::tenants::config::objects::Manifest;
 use hanse_crypto::pki::sha256_hex;
 use hanse_k8s::Metadata;
@@ -17,44 +18,9 @@ const VERSION_ANNOTATION: &str = "hanse.dev/manifest-version";
 /// Number of hexadecimal digits of a version.
 const VERSION_DIGITS: usize = 16;
 
-/// Groups and kinds whose objects always run to completion.
-const KINDS: [(&str, &str); 17] = [
-    ("argoproj.io", "Workflow"),
-    ("batch", "Job"),
-    ("batch.volcano.sh", "Job"),
-    ("certificates.k8s.io", "CertificateSigningRequest"),
-    ("jobset.x-k8s.io", "JobSet"),
-    ("kubeflow.org", "JAXJob"),
-    ("kubeflow.org", "MPIJob"),
-    ("kubeflow.org", "PyTorchJob"),
-    ("kubeflow.org", "TFJob"),
-    ("kubeflow.org", "XGBoostJob"),
-    ("ray.io", "RayJob"),
-    ("sparkoperator.k8s.io", "SparkApplication"),
-    ("tekton.dev", "PipelineRun"),
-    ("tekton.dev", "TaskRun"),
-    ("trainer.kubeflow.org", "TrainJob"),
-    ("velero.io", "Backup"),
-    ("velero.io", "Restore"),
-];
-/// Fields with which an object of any other kind asks to be deleted when it has finished.
-const TTL_FIELDS: [&str; 2] = [
-    "/spec/ttlSecondsAfterFinished",
-    "/spec/runPolicy/ttlSecondsAfterFinished",
-];
-/// Types of conditions, and phases, with which those kinds report their end.
-const END_STATES: [&str; 5] = ["Complete", "Completed", "Error", "Failed", "Succeeded"];
-/// Fields of a status that are set only at the end.
-const END_FIELDS: [&str; 4] = ["certificate", "completionTime", "endTime", "terminationTime"];
-
 /// Returns true if the object of `manifest` ends by itself, and may then be cleaned up.
 pub(super) fn runs_to_completion(manifest: &Manifest) -> bool {
-    let kind = (manifest.id.group(), manifest.id.kind.as_str());
-    if kind == ("", "Pod") {
-        let policy = &manifest.body["spec"]["restartPolicy"];
-        return policy == "Never" || policy == "OnFailure";
-    }
-    KINDS.contains(&kind) || TTL_FIELDS.iter().any(|field| manifest.body.pointer(field).is_some())
+    completion::runs_to_completion(manifest.id.group(), &manifest.id.kind, &manifest.body)
 }
 
 /// Returns the version of a manifest. It does not depend on the order of the fields.
@@ -89,18 +55,6 @@ pub(super) struct Existing {
     /// Its structure depends on the kind.
     #[serde(default)]
     status: Value,
-}
-
-impl Existing {
-    fn has_finished(&self) -> bool {
-        let is_end = |state: &Value| END_STATES.iter().any(|end| state == end);
-        let mut conditions = self.status["conditions"].as_array().into_iter().flatten();
-
-        conditions.any(|condition| is_end(&condition["type"]) && condition["status"] == "True")
-            || is_end(&self.status["phase"])
-            || is_end(&self.status["state"]["phase"])
-            || END_FIELDS.iter().any(|field| self.status[field].is_string())
-    }
 }
 
 /// The next step towards one run of a manifest.
@@ -139,7 +93,7 @@ pub(super) fn next_step(desired: &str, recorded: Option<&str>, existing: Option<
         Step::AwaitPrevious
     } else if version.is_none() {
         Step::Start
-    } else if existing.has_finished() {
+    } else if completion::has_finished(&existing.status) {
         Step::DeletePrevious
     } else {
         Step::AwaitPrevious

@@ -8,7 +8,9 @@ use super::inventory::{self, Inventory, Removal, Storage, limit_range_id};
 use super::runs::{self, Existing, Step};
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
-use hanse_api::tenants::config::objects::{MAX_CLAIMS, Manifest, ObjectBundle, ObjectId, parse_manifests};
+use hanse_api::tenants::config::objects::{
+    APPLIED_LABEL, MAX_CLAIMS, Manifest, ObjectBundle, ObjectId, parse_manifests,
+};
 use hanse_applier::{Applier, ApplyError, Entry, Goal};
 use hanse_base::BoxError;
 use hanse_base::clock::timeout;
@@ -19,8 +21,6 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Label of every object that the agent applies.
-const APPLIED_LABEL: &str = "hanse.dev/applied";
 /// Maximum number of namespaces that get the LimitRange. With more, the sync reports a failure.
 const MAX_NAMESPACES: usize = 1000;
 /// Maximum number of retained objects that a report names.

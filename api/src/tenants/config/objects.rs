@@ -16,6 +16,8 @@ use std::fmt;
 
 /// Path of the store call.
 pub const GET_OBJECTS_PATH: &str = "/hanse.dev.TenantObjects/Get";
+/// Label of every object that the agent applies.
+pub const APPLIED_LABEL: &str = "hanse.dev/applied";
 /// Maximum size of the request in bytes: one digest.
 pub const MAX_REQUEST_BYTES: usize = 64;
 /// Maximum size of the response in bytes. JSON needs up to six bytes for one byte of the manifests.
