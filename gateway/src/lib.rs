@@ -6,7 +6,8 @@
 //! - `host_connection`: binds a connection for a host name to its tenant cluster.
 //! - `client_address`: the PROXY protocol and `X-Forwarded-For`, from trusted proxies only.
 //! - `router`: the table of all endpoints; `route`: the strict parser for the paths below `/kubernetes`.
-//! - `middleware`: the steps before every handler; `flow_control`: fairness between users.
+//! - `middleware`: the steps before every handler; `layers`: which of them an endpoint gets.
+//! - `flow_control`: fairness between users.
 //! - `limits`: quotas, streams and rates per identity and project, and the fair shares of the server's capacity.
 //! - `handlers`: probes, version, metrics, the management API, backups and restores.
 //! - `keyring`: the interface through which administrators rotate keys.
@@ -36,6 +37,7 @@ mod gzip;
 mod handlers;
 mod host_connection;
 mod keyring;
+mod layers;
 mod limits;
 mod listener;
 mod metrics;

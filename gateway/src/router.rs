@@ -7,40 +7,19 @@ use crate::handlers::{
     agent_values, backup, ca_bundle, diagnostics, heartbeat, issuer, keyring, management, node_join, ops, region,
     restore, session, storage, ui,
 };
-use crate::middleware::{self, ApiError};
+use crate::layers::{Access, Handler, with_middleware};
+use crate::middleware::ApiError;
 use crate::proxy;
 use crate::route::{Resolver, Route};
 use crate::state::GatewayState;
 use axum::Router;
-use axum::middleware::from_fn_with_state;
-use axum::routing::{MethodRouter, any, get};
+use axum::routing::{any, get};
 use hanse_api::fleet::region::END_AUTONOMY_PATH;
 use hanse_api::fleet::storage::STORAGE_PATH;
 use hanse_apiserver::errors::{method_not_allowed, unknown_path};
 use hanse_oidc::issuer::IssuerEndpoint;
 use hanse_oidc::route::LoginRoute;
 use std::sync::Arc;
-
-type Handler = MethodRouter<Arc<GatewayState>>;
-
-/// Who may call an endpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Access {
-    /// Anyone, without any limit or lookup.
-    Public,
-    /// Anyone, within the limit on requests in flight.
-    Anonymous,
-    /// Anyone, if login is enabled. Otherwise the endpoint is treated as unknown.
-    Login,
-    /// Anyone. The handler checks the credentials that the request contains, and applies further limits.
-    Session,
-    /// Authenticated callers. The handler authorizes them, and only then checks the method.
-    Authenticated,
-    /// Authenticated callers, and holders of a service account token that the addressed tenant cluster has signed.
-    Tenant,
-    /// The same callers, and holders of a client certificate of that tenant cluster. A session cookie does not count.
-    HostName,
-}
 
 /// One path pattern of the router.
 struct Endpoint {
@@ -165,7 +144,7 @@ fn tenant_issuer(pattern: &'static str) -> Endpoint {
     }
 }
 
-/// [`middleware::login`] serves these endpoints, so the handler runs only if login is disabled.
+/// [`crate::middleware::login`] serves these endpoints, so the handler runs only if login is disabled.
 fn login(pattern: &'static str, route: LoginRoute) -> Endpoint {
     Endpoint {
         pattern,
@@ -218,28 +197,6 @@ pub(crate) fn router(state: &Arc<GatewayState>) -> Router {
 pub(crate) fn host_name_router(state: &Arc<GatewayState>) -> Router {
     let resolve = Resolver::Fixed(Route::Unknown);
     Router::new().fallback_service(with_middleware(state, Access::HostName, resolve, any(proxy::serve)))
-}
-
-/// Wraps a handler in the middleware for its kind of access. The layer that is added last runs first.
-fn with_middleware(state: &Arc<GatewayState>, access: Access, resolve: Resolver, mut handler: Handler) -> MethodRouter {
-    if access != Access::Public {
-        if !matches!(access, Access::Session | Access::Anonymous) {
-            handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::authenticate));
-        }
-        if access == Access::Login {
-            handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::login));
-        }
-        if matches!(access, Access::Tenant | Access::HostName) {
-            handler = handler.layer(from_fn_with_state(Arc::clone(state), proxy::service_account::intercept));
-        }
-        handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::limit_in_flight));
-    }
-    let observe = from_fn_with_state((Arc::clone(state), resolve), middleware::observe);
-    handler = handler.layer(observe);
-    if matches!(access, Access::Authenticated | Access::Tenant) {
-        handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::session_cookie));
-    }
-    handler.with_state(Arc::clone(state))
 }
 
 #[cfg(test)]
