@@ -4,6 +4,7 @@ pub mod argocd;
 pub mod cost;
 pub mod history;
 pub mod history_rules;
+pub mod namespace_restore;
 pub mod price_list;
 pub mod restore;
 pub mod retention;

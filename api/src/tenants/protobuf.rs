@@ -92,6 +92,14 @@ pub fn encode(fields: &[(u32, &[u8])]) -> Vec<u8> {
     message
 }
 
+/// Encodes a boolean field.
+pub fn encode_bool(number: u32, value: bool) -> Vec<u8> {
+    let mut field = Vec::new();
+    encode_key(number, WireType::Varint, &mut field);
+    encode_varint(u64::from(value), &mut field);
+    field
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -36,7 +36,7 @@ pub use error::SnapshotError;
 pub use files::{Files, Sources};
 pub use metrics::SnapshotMetrics;
 pub use queue::MAX_CONCURRENT_SNAPSHOTS;
-pub use restore::{Importer, Restores};
+pub use restore::{Importer, NamespaceReader, Restores};
 pub use retention::SnapshotRetention;
 pub use schedules::Schedules;
 pub use transfers::Transfers;

@@ -11,6 +11,7 @@
 //!
 //! - `job`: the phases of one restore.
 //! - `import`: receives a backup file, on any server.
+//! - `namespace`: reads one namespace for the gateway, on any server.
 //! - `copy`: moves keys from a file or from another key space.
 //! - `rules`: decides which stored objects are restored.
 
@@ -18,11 +19,13 @@ mod copy;
 mod external;
 mod import;
 mod job;
+mod namespace;
 mod rules;
 #[cfg(test)]
 mod tests;
 
 pub use import::Importer;
+pub use namespace::NamespaceReader;
 pub(crate) use rules::is_never_restored;
 
 use crate::error::SnapshotError;
