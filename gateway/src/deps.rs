@@ -5,8 +5,10 @@ use crate::keyring::KeyringService;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use hanse_api::Timestamp;
 use hanse_api::fleet::storage::{StorageChange, StorageStatus};
 use hanse_api::nodes::join::NodeBinary;
+use hanse_api::services::Snapshot;
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::host_name::TenantDomain;
 use hanse_audit::policy::AuditPolicy;
@@ -25,6 +27,7 @@ use hanse_oidc::config::Oidc;
 use hanse_resources::cluster_status::ClusterStatus;
 use hanse_resources::context::PublicNames;
 use hanse_state::objects::{ObjectKey, Objects};
+use hanse_state::pb::KeyValue;
 use hanse_state::{Registries, StoreError};
 use hanse_telemetry::metrics::Registry;
 use hanse_tunnel::AgentHub;
@@ -64,6 +67,23 @@ pub trait Backups: Send + Sync + 'static {
     ///
     /// Returns an error if the tenant cluster cannot be restored now, or the file is not an intact backup of it.
     async fn import(&self, key: &ObjectKey, uid: &str, file: BackupStream) -> ApiResult<String>;
+}
+
+/// Reads the past of tenant clusters.
+#[async_trait]
+pub trait SnapshotReader: Send + Sync + 'static {
+    /// Returns the keys that `namespace` had in `snapshot`, or at the time `at` after it. Secrets are in clear text,
+    /// but empty if the platform or the API server has issued their data.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a file is damaged or cannot be read, and if the namespace is too large.
+    async fn read_namespace(
+        &self,
+        snapshot: &Snapshot,
+        at: Option<Timestamp>,
+        namespace: &str,
+    ) -> ApiResult<Vec<KeyValue>>;
 }
 
 /// Reports and changes where snapshots and backups are kept.

@@ -1,6 +1,6 @@
 //! The gateway of one server: wires its parts together and starts their background tasks.
 
-use crate::deps::GatewayDeps;
+use crate::deps::{GatewayDeps, SnapshotReader};
 use crate::error::GatewayError;
 use crate::flow_control::FlowController;
 use crate::gzip::Gzip;
@@ -94,6 +94,7 @@ impl Gateway {
             )),
             context,
             tenant_names: OnceLock::new(),
+            snapshot_reader: OnceLock::new(),
             hosts: LookupCache::default(),
             regional_recorders: Mutex::default(),
             shares: Shares::new(&deps),
@@ -134,6 +135,11 @@ impl Gateway {
     /// cluster with a UID. It must be cheap, because anonymous clients choose the UID.
     pub fn serve_issuers(&self, find_name: impl Fn(&str) -> Option<(String, String)> + Send + Sync + 'static) {
         self.state.tenant_names.get_or_init(|| Box::new(find_name));
+    }
+
+    /// Serves the restores of namespaces, for as long as the caller keeps `reader`.
+    pub fn serve_namespace_restores(&self, reader: &Arc<dyn SnapshotReader>) {
+        self.state.snapshot_reader.get_or_init(|| Arc::downgrade(reader));
     }
 
     /// Sets the function that returns the slots which are used on each connected cluster. They decide whether a tenant

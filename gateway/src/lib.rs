@@ -10,6 +10,7 @@
 //! - `flow_control`: fairness between users.
 //! - `limits`: quotas, streams and rates per identity and project, and the fair shares of the server's capacity.
 //! - `handlers`: probes, version, metrics, the management API, backups and restores.
+//! - `namespace_restore`: restores one namespace of a running tenant cluster, as the caller.
 //! - `keyring`: the interface through which administrators rotate keys.
 //! - `partition`: marks stale responses and rejects writes while the server has no quorum.
 //! - `revocations`: tells the caller what a write that reduces access has not reached.
@@ -42,6 +43,7 @@ mod limits;
 mod listener;
 mod metrics;
 mod middleware;
+mod namespace_restore;
 mod partition;
 mod proxy;
 mod revocations;
@@ -54,7 +56,7 @@ mod state;
 mod web_ui;
 
 pub use client_address::{Network, TrustedProxies};
-pub use deps::{BackupScope, BackupStream, Backups, GatewayDeps, Limits, StorageService, WebFiles};
+pub use deps::{BackupScope, BackupStream, Backups, GatewayDeps, Limits, SnapshotReader, StorageService, WebFiles};
 pub use error::GatewayError;
 pub use gateway::Gateway;
 pub use hanse_audit::policy::{AuditLevel, AuditPolicy, AuditResources, AuditRule, AuditStage, AuditTarget};

@@ -1,6 +1,6 @@
 //! The state that all requests share.
 
-use crate::deps::GatewayDeps;
+use crate::deps::{GatewayDeps, SnapshotReader};
 use crate::flow_control::{FlowController, FlowPermit};
 use crate::gzip::Gzip;
 use crate::limits::{Account, Limiter, QuotaHook, RequestHooks, Reservation, Shares};
@@ -28,7 +28,7 @@ use hanse_telemetry::metrics::GaugeGuard;
 use http::request::Parts;
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Finds the namespace and name of the tenant cluster with a UID.
@@ -41,6 +41,8 @@ pub(crate) struct GatewayState {
     pub(crate) context: Context,
     pub(crate) service_accounts: ServiceAccountVerifier,
     pub(crate) tenant_names: OnceLock<TenantNames>,
+    /// It is weak because the reader needs the gateway, for the credentials of buckets.
+    pub(crate) snapshot_reader: OnceLock<Weak<dyn SnapshotReader>>,
     /// Cache from a tenant cluster's project and name to its host cluster and its ID.
     pub(crate) hosts: LookupCache<(String, String)>,
     /// Sleep state and activity of the tenant clusters that are in use.

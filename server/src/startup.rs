@@ -380,6 +380,7 @@ impl<'a> Startup<'a> {
         let keyring = &self.secrets.keyring;
         let region = &self.config.region;
         let files = crate::snapshots::files(&backups, &storage, &gateway, self.objects, keyring, region);
+        let _reader = crate::snapshots::serve_namespace_restores(&gateway, self.namespace_reader(&files));
         let regions = self.start_management_controllers(manager, &shared, files);
         self.spawn_drills(hub, signer, &regions);
         install(&handlers, regions.clone(), gateway.clone());
@@ -391,6 +392,16 @@ impl<'a> Startup<'a> {
         tokio::select! {
             outcome = wait_for_shutdown(self.config, self.context) => outcome,
             never = self.run_regional_controllers(&shared, regions.hosts(), &handlers.regional) => match never {},
+        }
+    }
+
+    fn namespace_reader(&self, files: &hanse_snapshots::Files) -> hanse_snapshots::NamespaceReader {
+        hanse_snapshots::NamespaceReader {
+            files: files.clone(),
+            // It has no author, because a request for the latest changes is not audited.
+            objects: Objects::new(Arc::clone(self.objects.store())),
+            clock: Arc::clone(self.clock),
+            sealer: self.secrets.sealer.clone(),
         }
     }
 

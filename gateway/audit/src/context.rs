@@ -254,6 +254,22 @@ impl AuditContext {
         event::serialize_bounded(event)
     }
 
+    /// Returns the event for a long request that changes no stored object, with `details` as annotations: before it
+    /// runs, or after it has ended with `code`. No rule omits it, and none records the response again.
+    pub fn detailed_event(&self, details: &[(&str, String)], code: Option<u16>, now: Timestamp) -> String {
+        let mut event = event::build(self, &self.parse_request(), now);
+        for (key, value) in details {
+            event.annotate(key, event::bounded(value));
+        }
+        if let Some(code) = code {
+            event = event.completed(code);
+            self.set_has_proxy_event();
+        }
+
+        self.spend();
+        event::serialize_bounded(event)
+    }
+
     /// Returns the event for a completed request, if a rule asks for one and no change has already recorded it.
     pub fn response_event(&self, policy: &AuditPolicy, code: u16, now: Timestamp) -> Option<String> {
         let parsed = self.parse_request();

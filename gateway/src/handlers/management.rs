@@ -4,6 +4,7 @@ use super::ops::{self, Probe};
 use crate::flow_control;
 use crate::limits::{Account, QuotaHook};
 use crate::middleware::{ApiError, Authenticated, request_body};
+use crate::namespace_restore;
 use crate::partition;
 use crate::proxy::{self, Upstream};
 use crate::revocations::Revocations;
@@ -48,6 +49,10 @@ pub(crate) async fn serve(
         return Err(unknown_path().into());
     };
     let request = request.map(request_body);
+
+    if let Some(info) = namespace_restore::target(request.method(), &path) {
+        return Ok(Box::pin(namespace_restore::serve(state, caller, info, request)).await?);
+    }
 
     let Some((project, name)) = logs_target(request.method(), &path) else {
         let wants_gateways = request.headers().contains_key(GATEWAYS_HEADER);

@@ -12,6 +12,8 @@ const MAX_REQUEST_BYTES: usize = 512 << 20;
 const REQUESTS_PER_LOGIN: usize = 4;
 /// Maximum number of machines that download the server's binary at the same time.
 const MAX_DOWNLOADS: usize = 64;
+/// Maximum number of restores and previews of namespaces. Each keeps the objects of its namespace in memory.
+const MAX_NAMESPACE_RESTORES: usize = 4;
 /// Bytes of memory for a head that count as one more anonymous request.
 const HEAD_BYTES_PER_REQUEST: usize = 16 << 10;
 /// Bytes of memory that a header takes apart from its text.
@@ -34,6 +36,8 @@ pub(crate) struct Shares {
     pub(crate) request_bytes: Pool,
     /// Downloads of the server's binary.
     pub(crate) downloads: Pool,
+    /// Restores and previews of namespaces.
+    pub(crate) namespace_restores: Pool,
 }
 
 impl Shares {
@@ -52,6 +56,7 @@ impl Shares {
             streams: pool("streams", limits.streams),
             request_bytes: pool("request-bytes", MAX_REQUEST_BYTES),
             downloads: pool("downloads", MAX_DOWNLOADS),
+            namespace_restores: pool("namespace-restores", MAX_NAMESPACE_RESTORES),
         }
     }
 

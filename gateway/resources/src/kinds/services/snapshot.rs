@@ -13,6 +13,7 @@ use hanse_api::access::{Action, CLUSTER_ADMIN, Principal, Project, ProjectSecret
 use hanse_api::fleet::residency::OWN_BUCKET_PROBLEM;
 use hanse_api::kinds::{KindName, PROJECT_SECRETS, PROJECTS, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
+use hanse_api::services::namespace_restore;
 use hanse_api::services::snapshot::{
     FINALIZER_SNAPSHOT, LABEL_TENANT_UID, Snapshot, SnapshotPhase, SnapshotStatus, SnapshotTrigger,
 };
@@ -42,6 +43,16 @@ pub(crate) const RESTORE: Subresource = Subresource {
          `skipSafetySnapshot` is true. With `into`, it creates a clone of that name instead. It requires `update`, \
          and cluster-admin inside. `status.restore` shows the progress. If it can lose volumes or running work, \
          `confirmLoss` must have the code from the refusal.",
+};
+/// Discovery information of a subresource of a tenant cluster that the gateway serves, because it needs the proxy.
+pub(crate) const NAMESPACE_RESTORE: Subresource = Subresource {
+    name: namespace_restore::SUBRESOURCE,
+    kind: namespace_restore::KIND,
+    verbs: &["create"],
+    description: "Creates the missing objects of `namespace` as they were in `snapshot` or at the time `at`, while \
+         this tenant cluster runs. With `overwrite`, it also replaces those that differ. It requires `get`, and has \
+         the caller's permissions inside. The response lists the `objects`, each with its `outcome`. `dryRun=All` \
+         previews it.",
 };
 /// Discovery information of the `restore` subresource of a snapshot.
 const CLONE: Subresource = Subresource {

@@ -83,6 +83,7 @@ impl TypedKind for VirtualClusterInstances {
                     requires the verb `audit`. `tailLines` and `follow` work as for pod logs.",
             },
             crate::kinds::fleet::placement::moves::MOVE,
+            crate::kinds::services::snapshot::NAMESPACE_RESTORE,
             crate::kinds::nodes::token::NODE_TOKEN,
             crate::kinds::services::snapshot::RESTORE,
             super::unblock::UNBLOCK,
