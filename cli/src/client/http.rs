@@ -118,6 +118,8 @@ pub(crate) struct HttpClient {
     trust: Arc<Trust>,
     bearer: Option<header::HeaderValue>,
     pub(crate) contact: Arc<Contact>,
+    /// Timeout of a request whose response is buffered.
+    timeout: Duration,
     clock: SharedClock,
 }
 
@@ -142,6 +144,7 @@ impl HttpClient {
             trust: Arc::new(trust.clone()),
             bearer,
             contact: Arc::default(),
+            timeout: BUFFERED_LIMITS.timeout,
             clock,
         })
     }
@@ -161,6 +164,14 @@ impl HttpClient {
         })
     }
 
+    /// Returns a client with the same connections, whose buffered requests may take up to `timeout`.
+    pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
+        Self {
+            timeout,
+            ..self.clone()
+        }
+    }
+
     /// Returns the URL that the client was created for.
     pub(crate) fn base(&self) -> &BaseUrl {
         self.gateways.base()
@@ -175,7 +186,11 @@ impl HttpClient {
     pub(crate) async fn send_once(&self, req: &HttpRequest) -> std::result::Result<HttpResponse, TransportError> {
         let fetch = |gateway: BaseUrl| async move {
             let request = self.request(&gateway, req, req.buffered_body())?;
-            self.client.fetch(request, BUFFERED_LIMITS).await
+            let limits = Limits {
+                timeout: self.timeout,
+                ..BUFFERED_LIMITS
+            };
+            self.client.fetch(request, limits).await
         };
         let response = Box::pin(self.gateways.send(fetch)).await?;
 

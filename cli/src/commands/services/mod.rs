@@ -1,6 +1,7 @@
 //! Commands for snapshots, cost and webhooks.
 
 pub(crate) mod cost;
+mod namespace_restore;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_restore;
 pub(crate) mod webhook;

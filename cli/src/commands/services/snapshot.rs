@@ -38,7 +38,7 @@ pub(crate) enum SnapshotCommand {
     List(ListArgs),
     /// Show a snapshot
     Get(GetArgs),
-    /// Replace the objects of a tenant cluster with those in a snapshot or at an earlier time, or clone it
+    /// Restore a tenant cluster or one of its namespaces from a snapshot or to an earlier time, or clone it
     Restore(SnapshotRestoreArgs),
     /// Delete snapshots and their files
     Delete(DeleteArgs),

@@ -1,5 +1,6 @@
 //! `hanse snapshot restore`: restores a tenant cluster from a snapshot or to a point in time, or clones it.
 
+use super::namespace_restore::NamespaceCommand;
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::management::path;
@@ -15,6 +16,7 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::services::history_rules::choose;
+use hanse_api::services::namespace_restore::NamespaceRestoreRequest;
 use hanse_api::services::restore::{RestorePhase, RestoreRequest, RestoreStatus};
 use hanse_api::services::snapshot::Snapshot;
 use hanse_api::services::snapshot_rules::is_restorable;
@@ -22,6 +24,10 @@ use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, VciStatus};
 use hanse_local::error::{Error, Result};
 use std::time::Duration;
+
+/// Options that apply only to a whole tenant cluster. Each option for a namespace must conflict with them, because clap
+/// does not enforce `requires` for an option that conflicts with one that is present.
+const WHOLE_TENANT: [&str; 4] = ["into", "skip_safety_snapshot", "no_wait", "timeout"];
 
 /// Options of `snapshot restore`.
 #[derive(Clone, Debug, Args)]
@@ -39,6 +45,15 @@ pub(crate) struct SnapshotRestoreArgs {
     /// Create a new tenant cluster with this name from the snapshot, and leave the original as it is
     #[arg(long, value_name = "NEW")]
     into: Option<String>,
+    /// Restore only the missing objects of this namespace, with your permissions, while the tenant cluster runs
+    #[arg(long, value_name = "NAMESPACE", conflicts_with_all = WHOLE_TENANT)]
+    namespace: Option<String>,
+    /// With --namespace, also replace the objects that have changed since
+    #[arg(long, requires = "namespace", conflicts_with_all = WHOLE_TENANT)]
+    overwrite: bool,
+    /// With --namespace, only show what would be restored
+    #[arg(long, requires = "namespace", conflicts_with_all = WHOLE_TENANT)]
+    dry_run: bool,
     #[command(flatten)]
     confirm: ConfirmArgs,
     /// Do not take a snapshot of the current data first; the restore then cannot be undone
@@ -80,6 +95,24 @@ impl PointInTime {
 
 /// Runs `hanse snapshot restore`.
 pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()> {
+    let at = args.at.map(|at| at.resolve(app.clock.wall()));
+    if let Some(namespace) = &args.namespace {
+        let command = NamespaceCommand {
+            project: &args.project.project,
+            tenant: &args.tenant,
+            request: NamespaceRestoreRequest {
+                namespace: namespace.clone(),
+                snapshot: args.snapshot.clone().unwrap_or_default(),
+                at,
+                overwrite: args.overwrite,
+            },
+            dry_run: args.dry_run,
+            confirm: args.confirm,
+            format: args.output.output,
+        };
+        return Box::pin(command.run(app)).await;
+    }
+
     if let Some(into) = &args.into {
         check_name(into)?;
     }
@@ -87,7 +120,6 @@ pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()>
     let name = args.into.as_ref().unwrap_or(&args.tenant);
     let project = &args.project.project;
 
-    let at = args.at.map(|at| at.resolve(app.clock.wall()));
     let url = format!("{}/restore", source_path(&management, args, at).await?);
     let mut request = RestoreRequest {
         snapshot: args.snapshot.clone().unwrap_or_default(),

@@ -3,6 +3,7 @@
 
 mod built_in;
 pub(crate) mod conformance;
+mod namespace_restore;
 pub(crate) mod snapshots;
 
 use anyhow::{Result, ensure};
