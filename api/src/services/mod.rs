@@ -11,6 +11,7 @@ pub mod retention;
 pub mod snapshot;
 pub mod snapshot_rules;
 pub mod storage;
+pub mod top;
 pub mod webhook;
 
 pub use snapshot::Snapshot;
