@@ -1,7 +1,7 @@
 //! Searches of the audit log: the filter, and what the administrator of a project sees of an event.
 
 use crate::audit_event::{ACTION, AuditEvent, AuditUser, CHANGES, COUNT, DECISION, ResponseStatus, TARGET};
-use crate::kinds::{INTENT_RECORDS, PROJECTS};
+use crate::kinds::{INTENT_RECORDS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use crate::meta::Object;
 use crate::name::project_of_namespace;
 use crate::time::Timestamp;
@@ -32,6 +32,8 @@ pub struct Position {
 pub struct AuditFilter {
     /// The project that the event concerns.
     pub project: String,
+    /// The name of the tenant cluster that a request was sent to, or whose object it concerns.
+    pub tenant: String,
     /// The authenticated or the impersonated user.
     pub user: String,
     /// The verb of the request, or the [`ACTION`].
@@ -64,6 +66,7 @@ impl AuditFilter {
         }
         Ok(Self {
             project: text("project"),
+            tenant: text("tenant"),
             user: text("user"),
             verb: text("verb"),
             resource: text("resource"),
@@ -74,10 +77,11 @@ impl AuditFilter {
     }
 
     /// Returns all query parameters, with an empty value for those that are not set.
-    pub fn parameters(&self) -> [(&'static str, String); 7] {
+    pub fn parameters(&self) -> [(&'static str, String); 8] {
         let time = |time: Option<Timestamp>| time.map(Timestamp::to_micro_time).unwrap_or_default();
         [
             ("project", self.project.clone()),
+            ("tenant", self.tenant.clone()),
             ("user", self.user.clone()),
             ("verb", self.verb.clone()),
             ("resource", self.resource.clone()),
@@ -99,6 +103,7 @@ impl AuditFilter {
         self.since.is_none_or(|since| at >= since)
             && self.until.is_none_or(|until| at <= until)
             && among(&self.project, project_of(event).as_slice())
+            && among(&self.tenant, tenant_of(event).as_slice())
             && among(&self.user, &[&event.user.username, &acting.username])
             && among(&self.verb, &[&event.verb, event.annotation(ACTION)])
             && among(&self.resource, &[&object.resource, &with_subresource])
@@ -130,6 +135,19 @@ pub fn project_of(event: &AuditEvent) -> Option<&str> {
         // Its namespace is the name of a connected cluster.
         resource if resource == INTENT_RECORDS.plural => None,
         _ => project_of_namespace(&object.namespace),
+    }
+}
+
+/// Returns the name of the tenant cluster that the event concerns.
+fn tenant_of(event: &AuditEvent) -> Option<&str> {
+    match event.annotation(TARGET).split_once('/') {
+        Some(("tenant", instance)) => Some(instance.split_once('/')?.1),
+        // Other clusters may have a resource of the same name.
+        Some(_) => None,
+        None => {
+            let object = event.object_ref.as_ref()?;
+            (object.resource == VIRTUAL_CLUSTER_INSTANCES.plural).then_some(object.name.as_str())
+        }
     }
 }
 
@@ -179,6 +197,7 @@ mod tests {
         let event = record("tenant/shop/dev", json!({ "resource": "pods", "subresource": "exec" }));
         for (name, matching, other) in [
             ("project", "shop", "sho"),
+            ("tenant", "dev", "shop"),
             ("user", "ann", "eve"),
             ("user", "bob", "eve"),
             ("verb", "patch", "get"),
@@ -194,6 +213,20 @@ mod tests {
             assert!(!filter(other).matches(&event), "{name}={other}");
         }
         assert!(AuditFilter::parse(|key| (key == "since").then_some("1h")).is_err());
+    }
+
+    #[test]
+    fn tenant_has_its_requests_and_the_changes_of_its_object() {
+        for (target, resource, tenant) in [
+            ("management", "virtualclusterinstances", Some("x")),
+            ("management", "spaceinstances", None),
+            ("tenant/b/dev", "virtualclusterinstances", Some("dev")),
+            ("space/b/dev", "pods", None),
+            ("cluster/eu", "virtualclusterinstances", None),
+        ] {
+            let event = record(target, json!({ "resource": resource, "namespace": "p-a", "name": "x" }));
+            assert_eq!(tenant_of(&event.status), tenant, "{target} {resource}");
+        }
     }
 
     #[test]

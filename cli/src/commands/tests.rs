@@ -131,6 +131,7 @@ fn command_line_decides_whether_the_current_project_is_needed() {
         ("backup create file --tenant shop/dev", named("shop")),
         ("server etcd-cert dev --config a --dir b", Some(Need::Nothing)),
         ("audit list", Some(Need::Nothing)),
+        ("audit list --tenant shop/dev", named("shop")),
     ] {
         let mut root = tree();
         let matches = root

@@ -7,7 +7,7 @@ use crate::app::App;
 use crate::client::management::{path, percent_encode};
 use crate::client::{ManagementClient, Served, watch};
 use crate::duration::parse_ttl;
-use crate::flags::OutputArgs;
+use crate::flags::{self, OutputArgs};
 use crate::objects;
 use crate::output::Format;
 use crate::output::table::{Table, sanitize};
@@ -81,6 +81,9 @@ pub(crate) struct EventFilterArgs {
     /// Only show events of this project; its administrators may read these
     #[arg(short, long, value_name = "NAME")]
     pub(crate) project: Option<String>,
+    /// Only show requests to this tenant cluster, and changes of it
+    #[arg(long, value_name = flags::TENANT, value_parser = flags::parse_name)]
+    pub(crate) tenant: Option<String>,
     /// Only show events newer than this, such as 30m, 12h or 7d
     #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     pub(crate) since: Option<Duration>,
@@ -140,6 +143,7 @@ impl EventFilterArgs {
         };
         AuditFilter {
             project: self.project.clone().unwrap_or_default(),
+            tenant: self.tenant.clone().unwrap_or_default(),
             user: self.user.clone().unwrap_or_default(),
             verb: self.verb.clone().unwrap_or_default(),
             resource: self.resource.clone().unwrap_or_default(),
