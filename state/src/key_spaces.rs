@@ -1,7 +1,9 @@
 //! The [`KeySpaces`] trait: calls to the key spaces of tenants, whichever group has them.
 
 use crate::error::StoreError;
+use crate::mvcc::Machine;
 use crate::mvcc::limits::limits_command;
+use crate::mvcc::resources::LargestResources;
 use crate::pb;
 use crate::pb::command::change_space::Action;
 use crate::pb::command::{
@@ -35,6 +37,8 @@ pub trait KeySpaces: Send + Sync + 'static {
     async fn change_space(&self, tenant: &str, change: ChangeSpace) -> Result<SpaceState, StoreError>;
     /// Reads the state of a key space linearizably, even if the group does not serve it.
     async fn describe(&self, tenant: &str) -> Result<SpaceState, StoreError>;
+    /// Returns the resources that take the most space. The result may be stale.
+    async fn largest_resources(&self, tenant: &str) -> Result<LargestResources, StoreError>;
     /// Reads one page for a migration in progress.
     async fn export(&self, tenant: &str, request: ExportRequest) -> Result<ExportPage, StoreError>;
     /// Lists the key spaces that `group` imports or has sealed. The list may be stale.
@@ -133,6 +137,12 @@ impl KeySpaces for LocalKeySpaces {
         let store = self.store(tenant)?;
         store.linearize().await?;
         store.machine().describe(tenant)
+    }
+
+    async fn largest_resources(&self, tenant: &str) -> Result<LargestResources, StoreError> {
+        let machine = self.store(tenant)?.machine();
+        let access = Access::tenant(tenant);
+        machine.read_whole_space(&access, Machine::largest_resources).await
     }
 
     async fn export(&self, tenant: &str, request: ExportRequest) -> Result<ExportPage, StoreError> {

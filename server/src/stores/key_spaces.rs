@@ -8,6 +8,7 @@ use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use hanse_api::fleet::{HostFence, StoreLimits};
 use hanse_state::mvcc::is_read_only;
 use hanse_state::mvcc::limits::limits_command;
+use hanse_state::mvcc::resources::LargestResources;
 use hanse_state::pb::command::{
     ChangeSpace, ClosedCopies, ClosedCopy, ExportPage, ExportRequest, Ownership, RestoreSpace, SetFence, SetLimits,
     SpaceState,
@@ -136,6 +137,10 @@ impl KeySpaces for RoutedKeySpaces {
         self.call(read("describe", &Access::tenant(tenant)), needs_data).await
     }
 
+    async fn largest_resources(&self, tenant: &str) -> Result<LargestResources, StoreError> {
+        self.call(read("resources", &Access::tenant(tenant)), ()).await
+    }
+
     async fn export(&self, tenant: &str, request: ExportRequest) -> Result<ExportPage, StoreError> {
         self.call(read("export", &Access::tenant(tenant)), request).await
     }
@@ -208,6 +213,7 @@ async fn execute(store: Arc<dyn Store>, head: &Head, request: Bytes, is_relayed:
             }
             state.encode_to_vec()
         }
+        "resources" => spaces.largest_resources(tenant).await?.encode_to_vec(),
         "export" => spaces.export(tenant, decode(request)?).await?.encode_to_vec(),
         "closed-copies" => {
             let copies = spaces.closed_copies(GroupId(head.group)).await?;

@@ -15,7 +15,7 @@
 //! 2. The state of a key `space`, with its [`pending_responses`], and the rules that apply to it: [`limits`], `alarm`
 //!    and `ownership`. `load` rebuilds it, and `prune` removes its old versions.
 //! 3. A `view` of a key space at one revision, from which a transaction gets its [`budget`] and its `txn_path`.
-//! 4. Readers, which run concurrently: `read`, `hash`, [`export`], and `transfer` for migrations.
+//! 4. Readers, which run concurrently: `read`, `hash`, [`export`], [`resources`], and `transfer` for migrations.
 //! 5. The only writer: `stage`, which executes the commands that the group's [`feature_level`] allows.
 //!
 //! `watch` connects the writer with the clients that wait for its changes, and `last_changes` with caches.
@@ -36,6 +36,7 @@ pub mod pending_responses;
 mod prune;
 mod read;
 pub(crate) mod record;
+pub mod resources;
 mod shares;
 pub(crate) mod space;
 pub(crate) mod stage;

@@ -3,7 +3,7 @@
 //! Only the key decides, because values may be encrypted.
 
 /// Prefix of the objects that kube-apiserver stores. The following prefixes are relative to it.
-const OBJECTS: &[u8] = b"/registry/";
+pub(crate) const OBJECTS: &[u8] = b"/registry/";
 const EVENTS: &[u8] = b"events/";
 /// Objects that are created or grow when a control plane starts or is upgraded, when a node joins, when the agent
 /// restores the access of administrators or updates its records, or when a namespace is deleted.
