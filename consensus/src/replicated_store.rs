@@ -161,6 +161,11 @@ impl ReplicatedStore {
         families
     }
 
+    /// Returns how many writes of each key space flow control has delayed or rejected here since the last call.
+    pub fn take_throttled_writes(&self) -> Vec<(KeySpace, u64)> {
+        self.replica.group.flow_control.take_throttled()
+    }
+
     fn check_space(&self, space: &KeySpace) -> Result<(), StoreError> {
         if self.replica.tasks.retired.is_cancelled() {
             return Err(StoreError::NotOwner(space.tenant().to_owned()));

@@ -23,11 +23,14 @@ use hanse_telemetry::metrics::{
 };
 use parking_lot::Mutex;
 use rate_limit::RateLimited;
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+
+/// Maximum number of key spaces whose throttled writes are counted until [`FlowController::take_throttled`] is called.
+const MAX_COUNTED_SPACES: usize = 1024;
 
 /// Origin of a write, which determines the limits that apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +74,8 @@ struct Inner<K: Clone + Eq + Hash> {
     clock: SharedClock,
     wait_duration: Histogram,
     rejected: IntCounter,
+    /// Number of writes of each key space that were delayed by a rate limit, or rejected.
+    throttled: Mutex<HashMap<K, u64>>,
 }
 
 /// Flow controller of one group on this member. Cheap to clone.
@@ -148,6 +153,7 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
                     "hanse_store_writes_rejected_total",
                     "Number of writes rejected by flow control.",
                 ),
+                throttled: Mutex::default(),
             }),
         }
     }
@@ -165,8 +171,24 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
     /// Returns `Overloaded` if the queue is full, a rate limit is exceeded, or the wait times out.
     pub async fn acquire(&self, key: &K, bytes: usize, class: WriteClass) -> Result<Permit<K>, StoreError> {
         let _timer = self.inner.wait_duration.start_timer();
-        let result = self.wait_for_permit(key, bytes, class).await;
+        let mut was_delayed = false;
+        let result = self.wait_for_permit(key, bytes, class, &mut was_delayed).await;
+        if was_delayed || result.is_err() {
+            self.count_throttled(key);
+        }
         result.inspect_err(|_| self.inner.rejected.inc())
+    }
+
+    fn count_throttled(&self, key: &K) {
+        let mut throttled = self.inner.throttled.lock();
+        if throttled.len() < MAX_COUNTED_SPACES || throttled.contains_key(key) {
+            *throttled.entry(key.clone()).or_default() += 1;
+        }
+    }
+
+    /// Returns how many writes of each key space a rate limit has delayed, or were rejected, since the last call.
+    pub(crate) fn take_throttled(&self) -> Vec<(K, u64)> {
+        self.inner.throttled.lock().drain().collect()
     }
 
     /// Records the sizes of committed writes that other members proposed.
@@ -181,7 +203,14 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
         }
     }
 
-    async fn wait_for_permit(&self, key: &K, bytes: usize, class: WriteClass) -> Result<Permit<K>, StoreError> {
+    /// Sets `was_delayed` if a rate limit makes the write wait.
+    async fn wait_for_permit(
+        &self,
+        key: &K,
+        bytes: usize,
+        class: WriteClass,
+        was_delayed: &mut bool,
+    ) -> Result<Permit<K>, StoreError> {
         let Inner {
             queue, clock, max_wait, ..
         } = self.inner.as_ref();
@@ -191,7 +220,7 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
 
         if per_second > 0 {
             let pace = queue.lock().pace(clock.mono(), key, per_second);
-            self.pause(pace?).await;
+            self.pause(pace?, was_delayed).await;
         }
 
         let charged = queue.lock().charge(clock.mono(), key, bytes, *max_wait);
@@ -207,14 +236,15 @@ impl<K: Clone + Eq + Hash> FlowController<K> {
             bytes,
             is_admitted: false,
         };
-        self.pause(pause).await;
+        self.pause(pause, was_delayed).await;
         let permit = self.wait_in_queue(key, bytes).await?;
         guard.is_admitted = true;
         Ok(permit)
     }
 
-    async fn pause(&self, time: Duration) {
+    async fn pause(&self, time: Duration, was_delayed: &mut bool) {
         if !time.is_zero() {
+            *was_delayed = true;
             self.inner.clock.sleep(time).await;
         }
     }
@@ -321,6 +351,23 @@ mod tests {
         assert_eq!((0..10).filter_map(write).count(), 10);
         controller.record_remote_writes(&[('b', 1)]);
         assert_eq!((0..10).filter_map(write).count(), 2);
+    }
+
+    #[tokio::test]
+    async fn delayed_write_is_counted_once_for_its_key_space() {
+        let clock = ManualClock::default();
+        let controller = FlowController::new(Limits::default(), MAX_WAIT, Arc::new(clock.clone()));
+        let limited = WriteClass::Tenant { per_second: 1 };
+        controller.acquire(&'a', 1, limited).await.unwrap();
+        controller.acquire(&'b', 1, UNLIMITED).await.unwrap();
+        assert!(controller.take_throttled().is_empty());
+
+        let mut delayed = Box::pin(controller.acquire(&'a', 1, limited));
+        assert!(futures::FutureExt::now_or_never(&mut delayed).is_none());
+        clock.advance(Duration::from_secs(1));
+        delayed.await.unwrap();
+        assert_eq!(controller.take_throttled(), [('a', 1)]);
+        assert!(controller.take_throttled().is_empty());
     }
 
     #[tokio::test]
