@@ -10,7 +10,7 @@
 //! - [`access`]: users, projects, credentials, quotas and the authorization model.
 //! - [`nodes`]: node pools, machines and GPUs.
 //! - [`apps`]: apps and their instances.
-//! - [`services`]: snapshots, cost and integrations.
+//! - [`services`]: snapshots, cost, load and integrations.
 //!
 //! All areas share these modules:
 //!

@@ -11,6 +11,7 @@ use crate::middleware::ClientAddress;
 use crate::router::router;
 use crate::sleep::SleepTracker;
 use crate::state::GatewayState;
+use crate::top::{self, LoadTracker};
 use crate::web_ui::WebUi;
 use hanse_api::fleet::SurvivalLevel;
 use hanse_api::kinds::ACCESS_KEYS;
@@ -46,6 +47,7 @@ use hanse_resources::kinds::{SERVED_KINDS, count_by_survival};
 use hanse_resources::template_metrics::TemplateMetrics;
 use hanse_shares::Meter;
 use hanse_state::objects::{ObjectKey, Op, Stored, StoredObject};
+use hanse_telemetry::metrics::register_callback;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -86,6 +88,7 @@ impl Gateway {
         let state = GatewayState {
             service_accounts: ServiceAccountVerifier::new(context.backend.clone(), context.authorizer.rbac().clone()),
             sleep: SleepTracker::start(&deps, context.authenticator.delegations().clone()),
+            load: start_load_tracker(&deps),
             limiter,
             project_quotas: Arc::new(hanse_quota::InstanceQuotas::new(
                 Arc::clone(&deps.tenants),
@@ -111,8 +114,11 @@ impl Gateway {
             shutdown,
             deps,
         };
+
+        let state = Arc::new(state);
+        export_load(&state);
         Self {
-            state: Opaque::new(Arc::new(state)),
+            state: Opaque::new(state),
         }
     }
 
@@ -170,6 +176,11 @@ impl Gateway {
     /// Returns the inspector that admission uses, for controllers that must not lose anything.
     pub fn inspector(&self) -> Inspector {
         self.state.context.inspector.clone()
+    }
+
+    /// Returns the tracker of the load on tenant clusters, which also counts store calls and answers other servers.
+    pub fn load_tracker(&self) -> &Arc<LoadTracker> {
+        &self.state.load
     }
 
     /// Returns the samples that the GPU report shows, for the task that fetches them.
@@ -321,6 +332,29 @@ fn inspector(deps: &GatewayDeps) -> Inspector {
         clusters: Some(Arc::new(clusters)),
         clock: deps.clock.clone(),
     }
+}
+
+fn start_load_tracker(deps: &GatewayDeps) -> Arc<LoadTracker> {
+    let tracker = Arc::new(LoadTracker::new(deps.clock.clone(), &deps.metrics));
+    let stop = deps.supervisor.shutdown_token().phase(Phase::Controllers);
+    let task = Arc::clone(&tracker).run(stop);
+    deps.supervisor.spawn(TaskKind::Controller, "tenant load", task);
+    tracker
+}
+
+/// Exports the load on the busiest tenant clusters, once their names can be looked up.
+fn export_load(state: &Arc<GatewayState>) {
+    // The state owns the registry.
+    let weak = Arc::downgrade(state);
+    register_callback(&state.deps.metrics, "tenant_load", move || {
+        let Some(state) = weak.upgrade() else {
+            return Vec::new();
+        };
+        let Some(find_name) = state.tenant_names.get() else {
+            return Vec::new();
+        };
+        top::metrics::families(&state.load, find_name)
+    });
 }
 
 /// Starts the audit log writer, the retention task and the sinks.

@@ -16,6 +16,7 @@
 //! - `revocations`: tells the caller what a write that reduces access has not reached.
 //! - `proxy`: requests to other API servers. The upstream request is rebuilt from allowed parts only.
 //! - `sleep`: the sleep state and the activity of tenant clusters, and waking them for a request.
+//! - `top`: counts the load on each tenant cluster during the last hour.
 //! - `secret_sync`: streams project secrets to tenant clusters; `gzip`: response compression.
 //! - `app_calls`: gives agents the jobs of apps, and records their results.
 //! - `shared_secret`: opens a shared or project secret for the server itself.
@@ -53,6 +54,7 @@ mod secret_sync;
 mod shared_secret;
 mod sleep;
 mod state;
+mod top;
 mod web_ui;
 
 pub use client_address::{Network, TrustedProxies};
@@ -76,3 +78,4 @@ pub use hanse_resources::context::PublicNames;
 pub use hanse_resources::reference::api_reference;
 pub use keyring::{KeyringError, KeyringService};
 pub use listener::tls_config;
+pub use top::LoadTracker;

@@ -20,6 +20,7 @@ use crate::limits::{Account, Connection, QuotaHook};
 use crate::partition;
 use crate::route::{Resolver, Route};
 use crate::state::{AnonymousPermit, GatewayState, InFlightPermit};
+use crate::top::RequestMeter;
 use axum::extract::{FromRequestParts, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -203,6 +204,7 @@ pub(crate) async fn observe(
     let started = state.deps.clock.mono();
     let _gauge_guard = GaugeGuard::new(&state.metrics.in_flight);
     let span = (!is_public).then(|| start_span(&mut request, label, &audit));
+    let meter = RequestMeter::start(&state.load, &state.sleep, &audit, request.extensions_mut());
 
     let mut response = match AssertUnwindSafe(next.run(request)).catch_unwind().await {
         Ok(mut response) => {
@@ -234,6 +236,9 @@ pub(crate) async fn observe(
     let method = &audit.method;
     let code = response.status().as_u16();
     state.metrics.record_response(label, method, code, elapsed);
+    if let Some(meter) = meter {
+        meter.finish(code);
+    }
     if let Some(span) = span {
         span.finish(code);
     }

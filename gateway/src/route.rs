@@ -34,6 +34,8 @@ pub(crate) enum Route {
     Metrics,
     /// Diagnostics, for administrators.
     Diagnostics,
+    /// The load on the tenant clusters that the caller may see.
+    Top,
     /// Default values for the agent chart.
     AgentValues,
     /// The certificates of the installation's CAs.
@@ -152,6 +154,7 @@ impl Route {
             | Self::NodeJoin
             | Self::Keyring
             | Self::Diagnostics
+            | Self::Top
             | Self::CaBundle
             | Self::AgentValues => Destination::Server,
             Self::Health
@@ -177,6 +180,7 @@ impl Route {
             Self::NodeJoin => "node-join",
             Self::Metrics => "metrics",
             Self::Diagnostics => "diagnostics",
+            Self::Top => "top",
             Self::Backup => "backup",
             Self::Keyring => "keyring",
             Self::Restore => "restore",

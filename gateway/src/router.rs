@@ -5,7 +5,7 @@
 
 use crate::handlers::{
     agent_values, backup, ca_bundle, diagnostics, heartbeat, issuer, keyring, management, node_join, ops, region,
-    restore, session, storage, ui,
+    restore, session, storage, top, ui,
 };
 use crate::layers::{Access, Handler, with_middleware};
 use crate::middleware::ApiError;
@@ -16,6 +16,7 @@ use axum::Router;
 use axum::routing::{any, get};
 use hanse_api::fleet::region::END_AUTONOMY_PATH;
 use hanse_api::fleet::storage::STORAGE_PATH;
+use hanse_api::services::top::TOP_PATH;
 use hanse_apiserver::errors::{method_not_allowed, unknown_path};
 use hanse_oidc::issuer::IssuerEndpoint;
 use hanse_oidc::route::LoginRoute;
@@ -56,6 +57,7 @@ fn endpoints() -> Vec<Endpoint> {
         authenticated(END_AUTONOMY_PATH, Fixed(Route::Heartbeat), any(region::end_autonomy)),
         authenticated("/metrics", Fixed(Route::Metrics), any(ops::metrics)),
         authenticated("/diagnostics", Fixed(Route::Diagnostics), any(diagnostics::serve)),
+        authenticated(TOP_PATH, Fixed(Route::Top), any(top::serve)),
         authenticated("/backup", Fixed(Route::Backup), any(backup::serve)),
         authenticated("/restore", Fixed(Route::Restore), any(restore::serve)),
         authenticated(STORAGE_PATH, Fixed(Route::Backup), any(storage::serve)),

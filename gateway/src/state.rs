@@ -6,6 +6,7 @@ use crate::gzip::Gzip;
 use crate::limits::{Account, Limiter, QuotaHook, RequestHooks, Reservation, Shares};
 use crate::metrics::GatewayMetrics;
 use crate::sleep::SleepTracker;
+use crate::top::LoadTracker;
 use crate::web_ui::WebUi;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_audit::context::AuditContext;
@@ -47,6 +48,8 @@ pub(crate) struct GatewayState {
     pub(crate) hosts: LookupCache<(String, String)>,
     /// Sleep state and activity of the tenant clusters that are in use.
     pub(crate) sleep: Arc<SleepTracker>,
+    /// The load on each tenant cluster during the last hour.
+    pub(crate) load: Arc<LoadTracker>,
     /// The capacity that all customers share.
     pub(crate) shares: Shares,
     /// Limits per identity.

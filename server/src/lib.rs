@@ -13,6 +13,7 @@
 //! - [`kit`] exports the keys and settings that a restore needs.
 //! - [`readiness`] decides when a started server may receive traffic.
 //! - [`status`], [`diagnostics`] and `metrics` report to `hanse status`, `hanse doctor` and Prometheus.
+//! - `top` fetches the load on tenant clusters from the other servers.
 //! - `ping` tells other servers when they need this one's full status.
 //! - `drill` isolates a region for a drill, and measures what the other regions serve meanwhile.
 //! - `api_server`, `argocd` and `snapshots` connect controllers to the gateway, the tunnel and the storage.
@@ -51,6 +52,7 @@ pub mod standalone;
 mod startup;
 pub mod status;
 mod stores;
+mod top;
 
 pub use config::ServerConfig;
 pub use error::ServerError;

@@ -384,6 +384,9 @@ impl<'a> Startup<'a> {
         let regions = self.start_management_controllers(manager, &shared, files);
         self.spawn_drills(hub, signer, &regions);
         install(&handlers, regions.clone(), gateway.clone());
+        let load = Arc::clone(gateway.load_tracker());
+        let throttled = crate::top::count_throttled_writes(self.node.clone(), load, Arc::clone(self.clock));
+        spawn_until_shutdown(self.context, "throttled writes", throttled);
         let survival =
             crate::metrics::export_survival(self.metrics.clone(), self.node.clone(), gateway, Arc::clone(self.clock));
         spawn_until_shutdown(self.context, "survival metrics", survival);
@@ -440,6 +443,7 @@ impl<'a> Startup<'a> {
         });
 
         crate::revocations::serve(self.node, Arc::clone(self.clock), gateway.freshness());
+        crate::top::serve(self.node, Arc::clone(gateway.load_tracker()));
         Ok(gateway)
     }
 

@@ -17,6 +17,7 @@ use hanse_api::fleet::repair_choice::RepairOffer;
 use hanse_api::fleet::storage::ServerStorageStatus;
 use hanse_api::fleet::store_group::StoreGroup;
 use hanse_api::fleet::{ReplicaStatus, RoundTrip, Server, ServerStatus};
+use hanse_api::services::top::{SampleQuery, Samples};
 use hanse_base::clock::SharedClock;
 use hanse_base::rng::SharedRng;
 use hanse_consensus::{ClusterMembership, GROUPS, GroupId, MemberStatus, Node, NodeId};
@@ -166,6 +167,10 @@ impl ClusterStatus for LiveStatus {
     async fn built_in_storage(&self) -> Result<Vec<ServerStorageStatus>, String> {
         let status = self.storage.status().await.map_err(|error| error.message)?;
         Ok(status.servers)
+    }
+
+    async fn load_samples(&self, query: &SampleQuery) -> Samples {
+        crate::top::samples(&self.node, &self.clock, query).await
     }
 
     async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), MembershipError> {

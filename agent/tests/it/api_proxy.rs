@@ -6,6 +6,7 @@ use hanse_agent::proxy::api_proxy::{ApiProxy, ApiTarget, DeferredTarget, Replica
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_api::fleet::intent::TenantPki;
+use hanse_api::services::top::HOST_TIME_HEADER;
 use hanse_base::clock::{Clock, SystemClock};
 use hanse_base::supervisor::Supervisor;
 use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key};
@@ -116,6 +117,10 @@ async fn serve(mut request: Request<Incoming>, recorded: Arc<Recorded>) -> Resul
             200
         };
         return Ok(Response::builder().status(status).body(empty_body()).unwrap());
+    }
+    if path == "/forged-time" {
+        let forged = Response::builder().header(HOST_TIME_HEADER, "forged");
+        return Ok(forged.header(HOST_TIME_HEADER, "0").body(empty_body()).unwrap());
     }
     if path == "/read" && recorded.is_silent.load(Ordering::SeqCst) {
         return std::future::pending().await;
@@ -548,6 +553,17 @@ async fn leaving_tenant_ends_watches_and_waits_only_for_ordinary_requests() {
     drop(request);
     assert!(setup.targets.drain(TENANT));
     assert!(log.into_body().frame().await.unwrap().is_ok());
+}
+
+#[tokio::test]
+async fn api_server_cannot_state_the_time_on_the_host() {
+    let setup = setup().await;
+    let response = setup.proxy.request(setup.get("/forged-time"), empty_body()).await;
+    assert_eq!(response.status(), StatusCode::OK);
+
+    let values = Vec::from_iter(response.headers().get_all(HOST_TIME_HEADER));
+    assert_eq!(values.len(), 1, "{values:?}");
+    assert!(values[0].to_str().unwrap().parse::<u64>().is_ok(), "{values:?}");
 }
 
 #[tokio::test]

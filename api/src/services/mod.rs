@@ -1,4 +1,4 @@
-//! Snapshots, cost and integrations.
+//! Snapshots, cost, load and integrations.
 
 pub mod argocd;
 pub mod cost;

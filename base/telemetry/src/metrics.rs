@@ -10,7 +10,7 @@
 use hanse_meta::Timestamp;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::LabelPair;
-use prometheus::{Counter, Gauge, HistogramOpts, Opts, TextEncoder};
+use prometheus::{Counter, CounterVec, Gauge, HistogramOpts, Opts, TextEncoder};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -45,6 +45,11 @@ pub fn counter(name: &'static str, help: &'static str) -> IntCounter {
 /// Creates a counter with labels. A series is exported once its label values have been used.
 pub fn counter_vec(name: &'static str, help: &'static str, labels: &[&'static str]) -> IntCounterVec {
     valid(IntCounterVec::new(Opts::new(name, help), labels))
+}
+
+/// Like [`counter_vec`], for amounts that are not whole, such as seconds.
+pub fn float_counter_vec(name: &'static str, help: &'static str, labels: &[&'static str]) -> CounterVec {
+    valid(CounterVec::new(Opts::new(name, help), labels))
 }
 
 /// Creates a gauge.

@@ -157,6 +157,25 @@ impl AuditContext {
         self.failed_logins.store(count, Ordering::Relaxed);
     }
 
+    /// Returns the project and the name of the tenant cluster that the request is addressed to, if any.
+    pub fn tenant(&self) -> Option<(&str, &str)> {
+        match &self.destination {
+            Destination::Tenant { project, name, .. } => Some((project.as_str(), name.as_str())),
+            _ => None,
+        }
+    }
+
+    /// Returns the name of the authenticated user, once that is known.
+    pub fn user_name(&self) -> Option<&str> {
+        Some(self.user_info()?.user.user.as_str())
+    }
+
+    /// Returns the `User-Agent`, or an empty text if it is missing or not ASCII.
+    pub fn user_agent_text(&self) -> &str {
+        let text = self.user_agent.as_ref().and_then(|value| value.to_str().ok());
+        text.unwrap_or_default()
+    }
+
     pub(crate) fn user_info(&self) -> Option<&UserInfo> {
         self.user_info.get()
     }

@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use hanse_api::fleet::repair_choice::RepairOffer;
 use hanse_api::fleet::storage::ServerStorageStatus;
 use hanse_api::fleet::{Server, StoreGroup};
+use hanse_api::services::top::{SampleQuery, Samples};
 use hanse_state::StoreError;
 use hanse_state::objects::Objects;
 
@@ -60,6 +61,10 @@ pub trait ClusterStatus: Send + Sync + 'static {
     /// Returns the reason if this server cannot ask them.
     async fn built_in_storage(&self) -> Result<Vec<ServerStorageStatus>, String> {
         Ok(Vec::new())
+    }
+    /// Asks every other server what it has counted of the load on some tenant clusters. It takes a few seconds at most.
+    async fn load_samples(&self, _query: &SampleQuery) -> Samples {
+        Samples::new()
     }
     /// Permanently removes the server with this name and ID, and deletes its object through `objects`. Idempotent.
     ///

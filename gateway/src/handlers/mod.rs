@@ -11,6 +11,7 @@
 //! - `keyring`: rotation of the CA and the encryption key, for administrators.
 //! - `issuer`: the service account issuers of tenant clusters.
 //! - `region`: the state of this server's region, which needs no quorum.
+//! - `top`: the load on tenant clusters, summed over all servers.
 //! - `ui`: the web UI.
 //! - `session`, `heartbeat`: browser sessions, and the stream that tells the web UI whether its data is current.
 
@@ -28,4 +29,5 @@ pub(crate) mod region;
 pub(crate) mod restore;
 pub(crate) mod session;
 pub(crate) mod storage;
+pub(crate) mod top;
 pub(crate) mod ui;

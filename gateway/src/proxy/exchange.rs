@@ -57,7 +57,17 @@ async fn serve_from_host(
     }
 
     let hub = &*state.deps.hub;
-    let attempt = |host: String, head: RequestHead| async move { hub.request(&host, head, body.attempt()).await };
+    let clock = &state.deps.clock;
+    let measurement = &outgoing.measurement.clone();
+    let attempt = |host: String, head: RequestHead| async move {
+        let started = clock.mono();
+        let result = hub.request(&host, head, body.attempt()).await;
+        if let (Ok(response), Some(measurement)) = (&result, measurement) {
+            measurement.note_response(clock.mono().saturating_sub(started), response.headers());
+        }
+        result
+    };
+
     let limit = state.deps.limits.proxy_head;
     let sent = {
         let sending = std::pin::pin!(send(state, outgoing, body, attempt));

@@ -5,6 +5,7 @@
 
 use super::upgrade::Protocol;
 use hanse_api::fleet::server_list::GATEWAYS_HEADER;
+use hanse_api::services::top::HOST_TIME_HEADER;
 use hanse_audit::context::AUDIT_ID;
 use hanse_tunnel::retain_headers;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -221,6 +222,7 @@ pub(crate) fn response_headers(upstream: HeaderMap) -> HeaderMap {
             && !ORIGIN_BOUND.contains(&text)
             && !text.starts_with("access-control-")
             && text != GATEWAYS_HEADER
+            && text != HOST_TIME_HEADER
             && !hop_by_hop.iter().any(|n| n == text)
     })
 }

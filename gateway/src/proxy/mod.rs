@@ -29,6 +29,7 @@ use crate::partition;
 use crate::route::Route;
 use crate::sleep::TrackedRequest;
 use crate::state::{GatewayState, Seat};
+use crate::top::Measurement;
 use axum::extract::State;
 use axum::response::IntoResponse as _;
 use futures::FutureExt as _;
@@ -150,6 +151,8 @@ struct UpstreamRequest {
     host_connection: Option<Arc<HostConnection>>,
     /// Number of times that the request was held after an attempt.
     holds: usize,
+    /// `None` unless the request is addressed to a tenant cluster.
+    measurement: Option<Arc<Measurement>>,
 }
 
 impl UpstreamRequest {
@@ -250,6 +253,9 @@ pub(crate) async fn forward(
         .authorize_proxied(identity, &verbs(&info, &upstream), authz_target(&upstream))
         .await?;
     let (mut cluster, mut target) = locate(&state, &upstream, &info, &mut authorized.upstream_identity).await?;
+    if let Target::Tenant { id } = &target {
+        Measurement::note_authorized(request.extensions(), id, &info);
+    }
 
     let identity = authorized.grant.identity();
     let headers = request.headers();
@@ -462,6 +468,7 @@ async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: 
         tracked: admitted.tracked,
         host_connection,
         holds: 0,
+        measurement: Measurement::of(request.extensions()).cloned(),
     };
 
     let result = match protocol {

@@ -11,6 +11,7 @@ use crate::limits::Connection;
 use crate::middleware::{ApiError, Observed, admit_account, ended_credential, request_body, take};
 use crate::route::Route;
 use crate::state::{AnonymousPermit, GatewayState};
+use crate::top::Measurement;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -164,6 +165,7 @@ async fn serve(
         None => authorizer.check_token_age(&project, &name, &caller.token).await?,
     }
     let info = parse_request(&rest, &request)?;
+    Measurement::note_authorized(request.extensions(), &caller.tenant, &info);
 
     let headers = request.headers();
     let host = &caller.cluster;

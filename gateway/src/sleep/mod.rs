@@ -158,6 +158,13 @@ impl SleepTracker {
         Ok(tenant)
     }
 
+    /// Returns the state of a tenant cluster that has an entry. It adds none, so any caller may choose the name.
+    pub(crate) fn known_state(&self, project: &str, name: &str) -> Option<Arc<SleepState>> {
+        let id = (InstanceKind::Tenant, project_namespace(project), name.to_owned());
+        let tenant = self.tenants.lock().get(&id).cloned()?;
+        Some(tenant.state())
+    }
+
     /// Returns true if `tenant` may be delegated to a registry that this server runs.
     fn may_be_regional(&self, tenant: &TrackedTenant) -> bool {
         tenant.kind() == InstanceKind::Tenant && !self.delegations.registries().all().is_empty()

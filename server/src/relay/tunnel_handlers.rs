@@ -27,11 +27,13 @@ use hanse_regions::agents::reports::ReportError;
 use hanse_regions::{HostCheckError, Regions};
 use hanse_state::objects::{ObjectKey, Objects};
 use hanse_state::{KeySpaces, StoreError};
+use hanse_tunnel::dialer::{CallClass, classify_call};
 use hanse_tunnel::enrol::EnrolmentToken;
 use hanse_tunnel::{AgentAuthority, Body, EnrolledAgent, EnrolledServer, ServerEvents, StoreHead, TunnelError};
 use http_body::Frame;
 use http_body_util::{BodyExt, BodyStream, Limited, StreamBody};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 /// Dispatches tunnel requests to the server's components.
 pub struct TunnelHandlers {
@@ -204,6 +206,18 @@ impl TunnelHandlers {
         Ok(http::Response::new(body.boxed_unsync()))
     }
 
+    /// Counts a call for `hanse top`. Its agent has been checked to host `tenant`, so it cannot affect other figures.
+    fn count_store_call(&self, tenant: &str, class: CallClass, duration: Duration) {
+        let Some(gateway) = self.gateway.get() else {
+            return;
+        };
+        match class {
+            CallClass::Read => gateway.load_tracker().record_store_read(tenant, duration),
+            CallClass::Write => gateway.load_tracker().record_store_write(tenant, duration),
+            CallClass::Stream => {}
+        }
+    }
+
     async fn call_etcd(&self, cluster: &str, head: StoreHead, body: Body) -> http::Response<Body> {
         let charge = self.budgets.store_call(cluster);
         let request_charge = Arc::clone(&charge);
@@ -216,6 +230,9 @@ impl TunnelHandlers {
         });
         let body = tonic::body::Body::new(StreamBody::new(frames));
 
+        let tenant = head.tenant.clone();
+        let class = classify_call(&head.path);
+        let started = self.clock.mono();
         let response = match self.etcd.call(cluster, head, body).await {
             Ok(response) => response,
             Err(StoreError::NoLeader) => return no_leader(),
@@ -223,6 +240,7 @@ impl TunnelHandlers {
             Err(error @ StoreError::NotOwner(_)) => return try_another_server(error.to_string()),
             Err(error) => return grpc_status(error.status()),
         };
+        self.count_store_call(&tenant, class, self.clock.mono().saturating_sub(started));
 
         let to_tunnel_error = move |error: tonic::Status| {
             // The call is charged until its response body is dropped.

@@ -22,6 +22,7 @@ pub use token::Token;
 
 use bytes::Bytes;
 use hanse_api::access::Principal;
+use hanse_api::services::top::{HOST_TIME_HEADER, micros};
 use hanse_api::{ApiResult, Reason, Status};
 use hanse_base::clock::{SharedClock, timeout};
 use hanse_base::supervisor::error_chain;
@@ -125,7 +126,15 @@ impl ApiProxy {
     /// Forwards a request that is not a protocol upgrade.
     pub async fn request(&self, mut head: RequestHead, body: Body) -> Response<Body> {
         let span = Span::server("agent", &mut head.headers).with("hanse.audit_id", &head.request_id);
-        let response = self.forward_request(head, body).await;
+        let started = self.clock.mono();
+        let mut response = self.forward_request(head, body).await;
+
+        // This replaces all values from the API server, behind which the tenant may run anything.
+        let elapsed = micros(self.clock.mono().saturating_sub(started));
+        response
+            .headers_mut()
+            .insert(HOST_TIME_HEADER, HeaderValue::from(elapsed));
+
         span.finish(response.status().as_u16());
         response
     }

@@ -162,7 +162,7 @@ pub struct Load {
     /// Time until the response began, without streams. Absent if there was no such request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Latency>,
-    /// The calls of the API server to the store, whoever caused them.
+    /// The calls of the API server to the store, including those for controllers and pods.
     pub store: StoreLoad,
 }
 
@@ -281,7 +281,7 @@ pub struct ResourceSize {
     pub resource: String,
     /// Number of objects.
     pub objects: u64,
-    /// Size of their keys and current values.
+    /// Their size, as the store's limit counts it.
     pub bytes: u64,
 }
 
