@@ -3,6 +3,7 @@
 //! The store has no watch for its usage, so the controller reads it at each resync. It writes the status only if the
 //! condition changes or an amount has drifted, so a tenant cluster in a steady state causes no commits.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use async_trait::async_trait;
 use hanse_api::access::quota::CountedResource;
 use hanse_api::event::Notice;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::store_usage::{
     STORE_FULL, STORE_NEARLY_FULL, STORE_PRESSURE, ShareUsage, StoreUsage, TOO_MANY_EVENTS,
 };
@@ -28,6 +30,8 @@ use crate::cache::{Change, ManagementCache};
 const NEARLY_FULL_PERCENT: u64 = 80;
 /// Percentage of a limit from which a store is full. Writes fail before the last byte is used.
 const FULL_PERCENT: u64 = 99;
+/// Maximum number of tenant clusters whose size is exported by name.
+const MAX_EXPORTED_SIZES: usize = 100;
 /// Percentage points by which the usage must fall below a threshold to end its condition, so that it does not flap.
 const HYSTERESIS_PERCENT: u64 = 3;
 /// An amount is reported again when it has changed by this percentage, and by the following minimum.
@@ -248,7 +252,7 @@ fn pressure(usage: &StoreUsage, shown_reason: Option<&str>) -> Option<Condition>
     }
 }
 
-/// Exports the number of tenant clusters with each reason of `StorePressure`.
+/// Exports the number of tenant clusters with each reason of `StorePressure`, and the sizes of the fullest.
 pub(crate) fn export_metrics(registry: &Registry, cache: &Arc<SharedCache<ManagementCache>>) {
     let cache = Arc::clone(cache);
     metrics::register_callback(registry, "store_usage", move || cache.read(metric_families));
@@ -269,7 +273,39 @@ fn metric_families(cache: &ManagementCache) -> Vec<MetricFamily> {
             gauge.with_label_values(&[pressure.reason.as_str()]).inc();
         }
     }
-    metrics::collect(&[&gauge])
+
+    let mut families = metrics::collect(&[&gauge]);
+    families.extend(size_families(cache));
+    families
+}
+
+fn size_families(cache: &ManagementCache) -> Vec<MetricFamily> {
+    let mut sizes = Vec::new();
+    for tenant in cache.tenants.objects() {
+        if let Some(usage) = &tenant.status.store_usage {
+            let project = project_of_namespace(tenant.namespace()).unwrap_or_default();
+            sizes.push(([project, tenant.name()], usage.objects));
+        }
+    }
+    sizes.sort_by_key(|(_, size)| Reverse((size.percent(), size.bytes)));
+
+    let used = metrics::gauge_vec(
+        "hanse_tenant_store_bytes",
+        "Size of a tenant cluster's objects apart from Events.",
+        &["project", "tenant"],
+    );
+    let limit = metrics::gauge_vec(
+        "hanse_tenant_store_limit_bytes",
+        "Limit on the size of a tenant cluster's objects.",
+        &["project", "tenant"],
+    );
+    for (labels, size) in sizes.into_iter().take(MAX_EXPORTED_SIZES) {
+        used.with_label_values(&labels).set(size.bytes.cast_signed());
+        if size.max_bytes > 0 {
+            limit.with_label_values(&labels).set(size.max_bytes.cast_signed());
+        }
+    }
+    metrics::collect(&[&used, &limit])
 }
 
 #[cfg(test)]
