@@ -108,6 +108,10 @@ pub(crate) enum Command {
     Provider(nodes::provider::ProviderCommand),
     /// Show the capacity, allocation, utilization and quota of GPUs
     Gpus(nodes::gpus::GpusArgs),
+    /// Show the requests, errors, latency, size and callers of tenant clusters
+    ///
+    /// With a name, it also shows the largest resources and the workloads of that tenant cluster. It wakes nothing.
+    Top(services::top::TopArgs),
     /// Show usage, cost and the savings from sleep
     ///
     /// The default period is the current month, or the last 24 hours with --step hour. Dates and months are in UTC.
@@ -293,6 +297,7 @@ fn run_command(app: &App, command: Command) -> Result<()> {
         Command::Node(nodes::node::NodeCommand::Client(command)) => block_on(nodes::node::node(app, &command)),
         #[cfg(feature = "server")]
         Command::Node(nodes::node::NodeCommand::Process(command)) => nodes::node_process::run(app, command),
+        Command::Top(args) => block_on(services::top::top(app, &args)),
         Command::Cost(args) => block_on(services::cost::cost(app, &args)),
         Command::Provider(command) => block_on(nodes::provider::provider(app, &command)),
         Command::Gpus(args) => block_on(nodes::gpus::gpus(app, &args)),
