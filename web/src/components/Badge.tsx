@@ -14,7 +14,6 @@ import type { ReactNode } from 'react';
 import type { Tenant } from '@/api/resources';
 import { cutOffSince, sentence } from '@/lib/format';
 import { isSimulated, shownState, waitingFor, type ShownState } from '@/lib/tenant';
-import { Age } from './Age';
 import classes from './components.module.css';
 
 export type Tone = 'success' | 'warning' | 'danger' | 'info' | 'neutral';
@@ -46,6 +45,7 @@ export const TENANT_STATE_STYLES: Record<ShownState, { tone: Tone; icon: LucideI
   Sleeping: { tone: 'neutral', icon: Moon },
   Failed: { tone: 'danger', icon: CircleX },
   Terminating: { tone: 'warning', icon: Trash2 },
+  Unknown: { tone: 'warning', icon: Unplug },
 };
 
 export function TenantStatus({ tenant }: { tenant: Tenant }) {
@@ -54,7 +54,7 @@ export function TenantStatus({ tenant }: { tenant: Tenant }) {
   if (time) {
     return (
       <Badge tone="warning" icon={Unplug} hint={`Region ${region} is ${cutOffSince(time)}.`}>
-        {state} <Age time={time} relative />
+        {state}
       </Badge>
     );
   }

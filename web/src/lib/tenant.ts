@@ -1,13 +1,13 @@
 import type { Tenant } from '@/api/resources';
 
 /** The states of a tenant cluster, in the order in which they are listed. The CLI uses the same words. */
-export const TENANT_STATES = ['Ready', 'Pending', 'Sleeping', 'Failed', 'Terminating'] as const;
+export const TENANT_STATES = ['Ready', 'Pending', 'Sleeping', 'Failed', 'Terminating', 'Unknown'] as const;
 export type TenantState = (typeof TENANT_STATES)[number];
 export type ShownState = TenantState | 'Degraded' | 'Unschedulable';
 
 export function tenantState({ metadata, status }: Tenant): TenantState {
   if (metadata.deletionTimestamp) return 'Terminating';
-  if (status?.phase === 'Failed') return 'Failed';
+  if (status?.phase === 'Failed' || status?.phase === 'Unknown') return status.phase;
   if (status?.sleep?.sleepingSince) return 'Sleeping';
   return status?.phase === 'Ready' ? 'Ready' : 'Pending';
 }

@@ -36,6 +36,7 @@ export function ProgressStep({ project, name }: { project: string; name: string 
     Sleeping: 'is asleep',
     Failed: 'could not start',
     Terminating: 'is being deleted',
+    Unknown: 'is in a region that is cut off',
   };
   const title = `${name} ${phrases[state]}`;
   const description = (

@@ -30,7 +30,7 @@ export function stagesOf(tenant: Tenant): Stage[] {
     // These do not end by themselves within seconds, so a spinner would mislead.
     const isStuck =
       condition?.status === 'False' && (type === 'Scheduled' || /Fail|Invalid|Error/.test(condition.reason ?? ''));
-    const isBlocked = isStuck || state === 'Sleeping' || state === 'Terminating';
+    const isBlocked = isStuck || ['Sleeping', 'Terminating', 'Unknown'].includes(state);
     return { label, state: isBlocked ? 'blocked' : 'active', message: condition?.message ?? waitingFor(tenant) };
   });
 }

@@ -27,7 +27,7 @@ export function TenantStates({ list: { items, loading, error } }: { list: ListSt
   const counts = countBy(items, tenantState);
   const tiles = [
     { label: 'Tenant clusters', count: items.length, to: '/tenants', icon: Boxes, tone: 'neutral' },
-    ...TENANT_STATES.map((status) => ({
+    ...TENANT_STATES.filter((status) => status !== 'Unknown' || counts.has(status)).map((status) => ({
       label: status,
       count: counts.get(status) ?? 0,
       to: withSearch('/tenants', { status }),

@@ -201,6 +201,9 @@ function StateNotice({ tenant }: { tenant: Tenant }) {
           {message}
         </Notice>
       );
+    case 'Unknown':
+      // The notice above the tabs says that its region is cut off.
+      return null;
     case 'Sleeping':
       return (
         <Notice tone="neutral" icon={Moon}>

@@ -29,6 +29,8 @@ export function StateSummary({ tenants, loading }: { tenants: Tenant[]; loading:
       {TILES.map(({ label, column, tone, icon: Icon }) => {
         const count = counts.get(label) ?? 0;
         const pressed = decodeFilter(params[column]).includes(label);
+        if (label === 'Unknown' && count === 0 && !pressed) return null;
+
         const toggle = () => update({ status: undefined, version: undefined, [column]: pressed ? undefined : label });
         return (
           <button

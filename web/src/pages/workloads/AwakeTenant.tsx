@@ -63,9 +63,10 @@ export function AwakeTenant({ tenant, subject, requires, beforeReady, children }
     );
   }
 
+  const title = state === 'Unknown' ? 'This tenant cluster cannot be reached' : 'This tenant cluster is not running';
   return (
     <Card>
-      <EmptyState icon={CircleDashed} title="This tenant cluster is not running">
+      <EmptyState icon={CircleDashed} title={title}>
         {sentence(waitingFor(tenant) ?? state).replace(/\.?$/, '.')} Its {subject} are shown while it runs.
       </EmptyState>
     </Card>
