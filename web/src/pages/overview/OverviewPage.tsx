@@ -1,12 +1,10 @@
 import { Plus } from 'lucide-react';
 import { useMemo } from 'react';
 import { useList } from '@/api/live';
-import { AUDIT_EVENTS, CLUSTERS, REGIONS, SERVERS, TENANTS, type Resource } from '@/api/resources';
+import { AUDIT_EVENTS, CLUSTERS, REGIONS, SERVERS, STORE_GROUPS, TENANTS, type Resource } from '@/api/resources';
 import { useCan } from '@/api/session';
 import { AppLink, LinkButton } from '@/components/AppLink';
-import { CutOffNotice } from '@/components/CutOffNotice';
 import { Card, Page } from '@/components/Page';
-import { RestoreNotice } from '@/components/RestoreNotice';
 import { paths } from '@/lib/paths';
 import { RecentActivity } from '../audit/RecentActivity';
 import { UsageCard } from '../cost/UsageCard';
@@ -14,7 +12,8 @@ import { useDiagnostics } from '../operations/useDiagnostics';
 import { Invitations } from '../projects/Invitations';
 import { summarizeRegions } from '../regions/health';
 import { useOwnProblems } from '../workloads/useCensus';
-import { Attention, QuotaPressure, RecentTenants, RegionHealth, TenantStates } from './cards';
+import { AttentionCard } from './AttentionCard';
+import { QuotaPressure, RecentTenants, RegionHealth, TenantStates } from './cards';
 import classes from './overview.module.css';
 
 function useCanList(resource: Resource): boolean {
@@ -26,14 +25,15 @@ export default function OverviewPage() {
   const seesServers = useCanList(SERVERS);
   const servers = useList(SERVERS, { enabled: seesServers });
   const regions = useList(REGIONS, { enabled: seesServers });
+  const groups = useList(STORE_GROUPS, { enabled: useCanList(STORE_GROUPS) });
   const seesClusters = useCanList(CLUSTERS);
   const clusters = useList(CLUSTERS, { enabled: seesClusters });
   const seesAudit = useCanList(AUDIT_EVENTS);
   const inside = useOwnProblems(tenants.items);
   const diagnostics = useDiagnostics();
   const summary = useMemo(
-    () => (servers.items.length > 0 ? summarizeRegions(servers.items, regions.items) : undefined),
-    [servers.items, regions.items],
+    () => (servers.items.length > 0 ? summarizeRegions(servers.items, regions.items, groups.items) : undefined),
+    [servers.items, regions.items, groups.items],
   );
 
   const create = (
@@ -44,24 +44,21 @@ export default function OverviewPage() {
 
   return (
     <Page title="Overview" actions={create}>
+      <AttentionCard
+        fleet={{
+          tenants: tenants.items,
+          clusters: clusters.items,
+          faults: summary?.problems ?? [],
+          findings: diagnostics.data?.findings ?? [],
+          inside,
+        }}
+        loading={tenants.loading || clusters.loading || servers.loading}
+        error={tenants.error ?? clusters.error ?? servers.error}
+      />
       <Invitations />
-      <CutOffNotice tenants={tenants.items} />
-      <RestoreNotice tenants={tenants.items} />
       <TenantStates list={tenants} />
-      <UsageCard />
       <div className={classes.columns}>
         <div>
-          <Attention
-            fleet={{
-              tenants: tenants.items,
-              clusters: clusters.items,
-              regionProblems: summary?.problems ?? [],
-              findings: diagnostics.data?.findings ?? [],
-              inside,
-            }}
-            loading={tenants.loading || clusters.loading || servers.loading}
-            error={tenants.error ?? clusters.error ?? servers.error}
-          />
           {seesAudit ? (
             <Card title="Recent activity" flush actions={<AppLink to="/audit">Audit log</AppLink>}>
               <RecentActivity limit={8} />
@@ -75,6 +72,7 @@ export default function OverviewPage() {
           <QuotaPressure />
         </div>
       </div>
+      <UsageCard />
     </Page>
   );
 }

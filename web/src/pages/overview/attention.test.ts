@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest';
 import type { Cluster, Tenant } from '@/api/resources';
+import type { Fault } from '../regions/health';
 import { findProblems, type Fleet } from './attention';
 
 const NOW = Date.parse('2026-01-01T01:00:00Z');
@@ -13,8 +14,8 @@ function tenant(status: object, metadata: object = {}): Tenant {
 const unmet = (type: string, lastTransitionTime = RECENT) => ({
   conditions: [{ type, status: 'False', reason: 'Reason', lastTransitionTime }],
 });
-const titles = (fleet: Partial<Fleet>) =>
-  findProblems({ tenants: [], clusters: [], regionProblems: [], ...fleet }, NOW).map(({ title }) => title);
+const problems = (fleet: Partial<Fleet>) => findProblems({ tenants: [], clusters: [], faults: [], ...fleet }, NOW);
+const titles = (fleet: Partial<Fleet>) => problems(fleet).map(({ title }) => title);
 
 test.each([
   ['running', tenant({ phase: 'Ready' }), []],
@@ -25,6 +26,7 @@ test.each([
   ['stuck terminating', tenant({}, { deletionTimestamp: OLD }), ['a is still terminating']],
   ['unplaceable', tenant(unmet('Scheduled'), { creationTimestamp: RECENT }), ['a cannot be placed']],
   ['inactive', tenant({ phase: 'Ready', deletion: { scheduledAt: RECENT } }), ['a will be deleted']],
+  ['unhealthy', tenant({ reason: 'Unhealthy', ...unmet('Ready') }), ['a does not respond']],
   ['failed', tenant({ phase: 'Failed' }), ['a has failed']],
   [
     'missing snapshots',
@@ -39,7 +41,8 @@ test.each([
 test('failures come first, and a long list ends with a count', () => {
   const stuck = Array.from({ length: 100 }, () => tenant(unmet('Ready', OLD)));
   const clusters = [{ metadata: { name: 'c' } }, { metadata: { name: 'd' }, status: { online: true } }] as Cluster[];
-  expect(titles({ tenants: [...stuck, tenant({ phase: 'Failed' })], clusters, regionProblems: ['Down.'] })).toEqual([
+  const faults: Fault[] = [{ kind: 'RegionDown', name: 'eu', text: 'Down.' }];
+  expect(titles({ tenants: [...stuck, tenant({ phase: 'Failed' })], clusters, faults })).toEqual([
     'Down',
     'a has failed',
     'Connected cluster c is offline',
@@ -53,6 +56,49 @@ test.each([
   ['kit', 'Passed', []],
   ['backups', 'Warning', ['Check the backups of the installation']],
   ['production', 'Advice', []],
+  ['disk', 'Failed', ['Check the disk of installation']],
+  ['quorum', 'Failed', []],
 ] as const)('the finding %s with the status %s', (check, status, want) => {
   expect(titles({ findings: [{ check, status, subject: 'installation', message: 'none' }] })).toEqual(want);
+});
+
+test('missing backups come with the remedy of the doctor', () => {
+  const remedy = 'Run `hanse backup schedule @daily`.';
+  const findings = [{ check: 'backups', status: 'Warning', subject: 'installation', message: 'none', remedy }] as const;
+  expect(problems({ findings })).toMatchObject([{ next: remedy }]);
+});
+
+test('a region that is cut off is one problem, whose next step depends on who reads it', () => {
+  const lost = tenant({ phase: 'Unknown', store: { region: 'ap', cutOffSince: OLD } });
+  const tenants = [lost, tenant({ phase: 'Ready', store: { region: 'eu' } }), tenant({ phase: 'Ready' })];
+  const faults: Fault[] = [{ kind: 'RegionCutOff', name: 'ap', text: 'Region ap is cut off.' }];
+
+  expect(problems({ tenants, faults })).toMatchObject([
+    { affected: [lost], next: expect.stringContaining('`hanse region replace ap`'), to: '/regions?region=ap' },
+  ]);
+  expect(problems({ tenants })).toMatchObject([
+    { affected: [lost], next: expect.stringContaining('Tell an administrator'), to: '/tenants?status=Unknown' },
+  ]);
+});
+
+test('an offline host names the tenant clusters that wait for it or have left it, also to a member', () => {
+  const waiting = tenant({ reason: 'AgentOffline', placement: { cluster: 'eu' }, ...unmet('Ready', OLD) });
+  const leftBy = (reason: string) =>
+    tenant({ phase: 'Ready', placement: { cluster: 'us', history: [{ from: 'eu', reason }] } });
+  const failedOver = leftBy('Failover');
+  const tenants = [waiting, failedOver, leftBy('Move')];
+  const want = { tone: 'danger', title: 'Connected cluster eu is offline', affected: [waiting, failedOver] };
+
+  expect(problems({ tenants, clusters: [{ metadata: { name: 'eu' } }] })).toMatchObject([
+    { ...want, to: '/clusters/eu' },
+  ]);
+  expect(problems({ tenants })).toMatchObject([{ ...want, to: '/tenants?cluster=eu' }]);
+});
+
+test('missing data is one problem with its command', () => {
+  const waiting = tenant({ store: { group: 'local', restoreCommand: 'hanse backup restore' }, ...unmet('Ready', OLD) });
+  const faults: Fault[] = [{ kind: 'GroupNeedsRestore', name: 'local', text: 'It needs a restore.' }];
+  expect(problems({ tenants: [waiting], faults })).toMatchObject([
+    { affected: [waiting], next: 'An administrator must run `hanse backup restore`.' },
+  ]);
 });

@@ -12,28 +12,25 @@ import {
   waitingFor,
 } from '@/lib/tenant';
 import type { Finding } from '../operations/diagnostics';
+import type { Fault } from '../regions/health';
 import type { Problem as WorkloadProblem } from '../workloads/census';
+import { hostProblems, storeProblems } from './causes';
+import type { Problem } from './problem';
 
 /** A tenant cluster that has been starting or terminating for this long is probably stuck. */
 const STUCK_MS = 3 * 60_000;
 /** Most objects that are listed by name for one kind of problem. */
 const MAX_NAMED = 5;
-
-/** Something that a user should look at. */
-export interface Problem {
-  tone: 'danger' | 'warning' | 'info';
-  title: string;
-  detail?: string;
-  /** The page on which to act. */
-  to: string;
-  since?: string | null;
-}
+/** Checks of `hanse doctor` whose failures nothing else on the overview reports. */
+const OTHER_CHECKS = ['certificates', 'clock', 'disk', 'moves'];
+const READ_LOGS = 'Open it, and read its conditions and logs.';
+const TAKE_SNAPSHOT = 'Remove the cause. To check the storage, open Snapshots and take one.';
 
 export interface Fleet {
   tenants: readonly Tenant[];
   clusters: readonly Cluster[];
-  /** Problems of the servers, as sentences. */
-  regionProblems: readonly string[];
+  /** Problems of the servers. Empty for a user who may not read them. */
+  faults: readonly Fault[];
   /** The findings of `hanse doctor`. Only administrators have them. */
   findings?: readonly Finding[];
   /** Problems of the workloads in some of the tenant clusters, most serious first. */
@@ -43,29 +40,35 @@ export interface Fleet {
 function tenantProblem(tenant: Tenant, now: number): Problem | undefined {
   const { name, creationTimestamp, deletionTimestamp } = tenant.metadata;
   const since = deletionTimestamp ?? findCondition(tenant, 'Ready')?.lastTransitionTime ?? creationTimestamp;
-  const problem = (tone: Problem['tone'], summary: string): Problem => ({
+  const problem = (tone: Problem['tone'], summary: string, next: string): Problem => ({
     tone,
     title: `${name} ${summary}`,
     detail: sentence(waitingFor(tenant) ?? ''),
+    next,
     to: paths.tenant(projectOf(tenant), name),
     since,
   });
 
   const state = tenantState(tenant);
   const isStuck = now - Date.parse(since ?? '') >= STUCK_MS;
-  if (state === 'Failed') return problem('danger', 'has failed');
-  if (isDegraded(tenant)) return problem('warning', 'is degraded');
-  if (state === 'Terminating' && isStuck) return problem('warning', 'is still terminating');
+  if (state === 'Failed') return problem('danger', 'has failed', READ_LOGS);
+  if (isDegraded(tenant)) return problem('warning', 'is degraded', READ_LOGS);
+  if (state === 'Terminating' && isStuck) {
+    return problem('warning', 'is still terminating', 'If its host is gone, open it and force the deletion.');
+  }
 
   const scheduledAt = tenant.status?.deletion?.scheduledAt;
   if (scheduledAt && state !== 'Terminating') {
-    const detail = 'It has been inactive. Use it to keep it.';
-    return { ...problem('warning', 'will be deleted'), detail, since: scheduledAt };
+    const detail = 'It has been inactive.';
+    return { ...problem('warning', 'will be deleted', 'Use it to keep it.'), detail, since: scheduledAt };
   }
 
   if (state !== 'Pending') return undefined;
-  if (isUnschedulable(tenant)) return problem('warning', 'cannot be placed');
-  return isStuck ? problem('warning', 'is still starting') : undefined;
+  if (isUnschedulable(tenant)) {
+    return problem('warning', 'cannot be placed', 'Move it, or ask an administrator for a host that it may use.');
+  }
+  if (tenant.status?.reason === 'Unhealthy') return problem('danger', 'does not respond', READ_LOGS);
+  return isStuck ? problem('warning', 'is still starting', READ_LOGS) : undefined;
 }
 
 function snapshotProblem(tenant: Tenant): Problem | undefined {
@@ -75,6 +78,7 @@ function snapshotProblem(tenant: Tenant): Problem | undefined {
     tone: 'warning',
     title: `Scheduled snapshots of ${tenant.metadata.name} are failing`,
     detail: sentence(schedule.message ?? ''),
+    next: TAKE_SNAPSHOT,
     to: paths.tenant(projectOf(tenant), tenant.metadata.name, 'snapshots'),
     since: schedule.lastTransitionTime,
   };
@@ -88,28 +92,23 @@ function workloadProblem(tenant: Tenant, [first, ...others]: WorkloadProblem[]):
   return [{ tone: first.tone, title, detail: first.message, to: paths.tenant(projectOf(tenant), name) }];
 }
 
-function clusterProblem({ metadata, status }: Cluster): Problem | undefined {
-  const connected = status?.conditions?.find(({ type }) => type === 'AgentConnected');
-  if (status?.online) return undefined;
-  return {
-    tone: 'warning',
-    title: `Connected cluster ${metadata.name} is offline`,
-    detail: sentence(connected?.message ?? 'its agent has not connected yet'),
-    to: paths.cluster(metadata.name),
-    since: connected?.lastTransitionTime,
-  };
-}
-
 /** Returns the problem if a finding says that the installation could not be restored. */
-function recoveryProblem({ check, subject, status, message }: Finding): Problem | undefined {
+function recoveryProblem({ check, subject, status, message, remedy }: Finding): Problem | undefined {
   if (status === 'Passed' || (check !== 'backups' && check !== 'kit')) return undefined;
   const series = subject === 'installation' ? 'the installation' : subject;
   return {
     tone: status === 'Failed' ? 'danger' : 'warning',
     title: check === 'kit' ? 'Export a recovery kit' : `Check the backups of ${series}`,
     detail: sentence(message),
+    next: remedy,
     to: '/operations',
   };
+}
+
+function failedCheck({ check, subject, status, message, remedy }: Finding): Problem | undefined {
+  if (status !== 'Failed' || !OTHER_CHECKS.includes(check)) return undefined;
+  const title = `Check the ${check} of ${subject}`;
+  return { tone: 'danger', title, detail: sentence(message), next: remedy, to: '/operations' };
 }
 
 /** Keeps the most serious problems, and replaces the others with one link to their list. */
@@ -127,17 +126,25 @@ function bySeverity(problems: Problem[]): Problem[] {
 
 /** Returns what needs attention, most serious first. `now` is in milliseconds since the epoch. */
 export function findProblems(fleet: Fleet, now: number): Problem[] {
-  const { tenants, clusters, regionProblems, findings = [], inside = [] } = fleet;
+  const { tenants, clusters, faults, findings = [], inside = [] } = fleet;
+  const ofStores = storeProblems(faults, tenants);
+  const ofHosts = hostProblems(clusters, tenants);
+
+  // A tenant cluster that waits for a part of the installation is named under that part, and not again.
+  const affected = new Set([...ofStores, ...ofHosts].flatMap((cause) => cause.affected ?? []));
+  const unexplained = tenants.filter((tenant) => !affected.has(tenant) || tenantState(tenant) !== 'Pending');
+
   const unhealthy = withSearch('/tenants', { status: 'Failed,Pending,Terminating' });
   const problems: Problem[] = [
-    ...regionProblems.map((text): Problem => ({ tone: 'danger', title: text.replace(/\.$/, ''), to: '/regions' })),
-    ...capped(findings.map(recoveryProblem), 'more backup schedule', '/operations'),
-    ...capped(clusters.map(clusterProblem), 'more connected cluster', '/clusters'),
+    ...capped(ofStores, 'more failure', faults.length > 0 ? '/regions' : unhealthy),
+    ...capped(ofHosts, 'more connected cluster', clusters.length > 0 ? '/clusters' : unhealthy),
     ...capped(
-      tenants.map((tenant) => tenantProblem(tenant, now)),
+      unexplained.map((tenant) => tenantProblem(tenant, now)),
       'more tenant cluster',
       unhealthy,
     ),
+    ...capped(findings.map(recoveryProblem), 'more backup schedule', '/operations'),
+    ...capped(findings.map(failedCheck), 'more check', '/operations'),
     ...inside.flatMap((each) => workloadProblem(each.tenant, each.problems)),
     ...capped(tenants.map(snapshotProblem), 'more snapshot schedule', '/tenants'),
   ];

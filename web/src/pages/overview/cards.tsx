@@ -1,11 +1,10 @@
 import { Text } from '@mantine/core';
-import { Boxes, CircleAlert, CircleCheck, Gauge, Info, TriangleAlert } from 'lucide-react';
+import { Boxes, Gauge } from 'lucide-react';
 import type { ListState } from '@/api/collection';
 import { objectKey, type Tenant } from '@/api/resources';
-import { Age, useNow } from '@/components/Age';
+import { Age } from '@/components/Age';
 import { AppLink, PlainLink } from '@/components/AppLink';
 import { Badge, TENANT_STATE_STYLES, TenantStatus } from '@/components/Badge';
-import { Feed, FeedItem } from '@/components/Conditions';
 import { Card } from '@/components/Page';
 import { EmptyState, ErrorState, Loading } from '@/components/states';
 import { UsageBar } from '@/components/UsageBar';
@@ -16,11 +15,9 @@ import { projectOf, TENANT_STATES, tenantState } from '@/lib/tenant';
 import { formatAmount } from '../projects/quotas';
 import { useQuotaUsage } from '../projects/quotaUsage';
 import type { RegionsSummary } from '../regions/health';
-import { findProblems, type Fleet } from './attention';
 import classes from './overview.module.css';
 
 const MAX_ROWS = 6;
-const PROBLEM_ICONS = { danger: CircleAlert, warning: TriangleAlert, info: Info };
 
 /** The number of tenant clusters in each state. Each links to the filtered list. */
 export function TenantStates({ list: { items, loading, error } }: { list: ListState<Tenant> }) {
@@ -45,39 +42,6 @@ export function TenantStates({ list: { items, loading, error } }: { list: ListSt
         </PlainLink>
       ))}
     </nav>
-  );
-}
-
-export function Attention({ fleet, loading, error }: { fleet: Fleet; loading: boolean; error?: Error }) {
-  const now = useNow();
-  const problems = findProblems(fleet, now);
-
-  let content = (
-    <Feed>
-      {problems.map(({ tone, title, detail, to, since }) => (
-        <FeedItem
-          key={`${to}/${title}/${detail ?? ''}`}
-          icon={PROBLEM_ICONS[tone]}
-          tone={tone}
-          time={since}
-          title={
-            <AppLink to={to} c="inherit" inherit>
-              {title}
-            </AppLink>
-          }
-        >
-          {detail}
-        </FeedItem>
-      ))}
-    </Feed>
-  );
-  if (problems.length === 0) content = <EmptyState icon={CircleCheck} title="Nothing needs attention" />;
-  if (error) content = <ErrorState error={error} />;
-
-  return (
-    <Card title="Needs attention" flush>
-      {loading ? <Loading /> : content}
-    </Card>
   );
 }
 

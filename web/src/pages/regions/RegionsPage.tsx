@@ -56,7 +56,9 @@ export default function RegionsPage() {
         </ActionButton>
       }
     >
-      {summary.problems.length > 0 && <Notice tone={summary.tone}>{summary.problems.join(' ')}</Notice>}
+      {summary.problems.length > 0 && (
+        <Notice tone={summary.tone}>{summary.problems.map(({ text }) => text).join(' ')}</Notice>
+      )}
       {regions.items.map((region) => region.spec?.drain && <DrainNotice key={region.metadata.name} region={region} />)}
       <div className={classes.overview} data-stale={stale || undefined}>
         <Topology summary={summary} clusters={clusters} onSelect={select} />

@@ -10,7 +10,7 @@ describe('summarizeRegions', () => {
     const lost = { metadata: { name: 'us-local' }, status: { established: true } } as StoreGroup;
     expect(summarizeRegions(servers('ap:v eu:L'), [], [lost])).toMatchObject({
       state: 'Degraded',
-      problems: ['Store group us-local is not ready.'],
+      problems: [{ kind: 'GroupNotReady', name: 'us-local', text: 'Store group us-local is not ready.' }],
     });
   });
 
@@ -54,7 +54,7 @@ describe('summarizeRegions', () => {
   test('each problem is reported once, and a region without servers is none', () => {
     const { regions, problems } = summarizeRegions(servers('ap:xx eu:Lvv sa:b us:vx'), [{ metadata: { name: 'lab' } }]);
     expect(regions.map(({ state }) => state)).toEqual(['Down', 'Healthy', 'No servers', 'Degraded', 'Degraded']);
-    expect(problems).toEqual([
+    expect(problems.map(({ text }) => text)).toEqual([
       'Region ap is down.',
       'Server us-2 does not respond.',
       'Server sa-1 is 5,000 entries behind.',
@@ -115,5 +115,5 @@ test('a leader preference leaves its old region first, and the other group stays
 test('a region that is cut off is not called down', () => {
   const ap = { metadata: { name: 'ap' }, status: { cutOffSince: '2040-06-01T00:00:00Z' } };
   const { problems } = summarizeRegions(servers('ap:x eu:L us:v'), [ap]);
-  expect(problems).toEqual([expect.stringMatching(/^Region ap is cut off since .*2040/)]);
+  expect(problems.map(({ text }) => text)).toEqual([expect.stringMatching(/^Region ap is cut off since .*2040/)]);
 });

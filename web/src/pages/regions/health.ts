@@ -49,6 +49,15 @@ export interface Quorum {
   criticalRegions: string[];
 }
 
+/** Something that is wrong with the servers. */
+export interface Fault {
+  kind: 'NoLeader' | 'RegionDown' | 'RegionCutOff' | 'Server' | 'GroupNotReady' | 'GroupNeedsRestore';
+  /** Name of the region, the server or the group. */
+  name: string;
+  /** The fault as a sentence. */
+  text: string;
+}
+
 export interface RegionsSummary {
   /** Sorted by name. */
   regions: RegionHealth[];
@@ -59,8 +68,8 @@ export interface RegionsSummary {
   tone: Tone;
   /** How many more failures the quorum survives, and which store groups survive fewer. */
   headline: string;
-  /** What needs attention, as sentences, most serious first. */
-  problems: string[];
+  /** What needs attention, most serious first. */
+  problems: Fault[];
 }
 
 const REGION_TONES = {
@@ -171,29 +180,34 @@ function headlineOf({ held, online, needed, serverFailures, regionFailures, crit
     : `${survives}, but not of region ${criticalRegions.join(' or ')}.`;
 }
 
-function problemsOf(regions: RegionHealth[], leaderless: Group[]): string[] {
+function regionProblems({ name, state, region }: RegionHealth): Fault[] {
+  const since = region?.status?.cutOffSince;
+  if (since) return [{ kind: 'RegionCutOff', name, text: `Region ${name} is ${cutOffSince(since)}.` }];
+  return state === 'Down' ? [{ kind: 'RegionDown', name, text: `Region ${name} is down.` }] : [];
+}
+
+function problemsOf(regions: RegionHealth[], leaderless: Group[]): Fault[] {
   const servers = regions.filter(({ online }) => online > 0).flatMap((region) => region.servers);
   const inState = (wanted: ServerHealth['state']) => servers.filter(({ state }) => state === wanted);
+  const ofServer = (name: string, text: string): Fault => ({ kind: 'Server', name, text: `Server ${name} ${text}.` });
   return [
-    ...leaderless.map((group) => `The ${group} group has no leader.`),
-    ...regions.filter(({ state }) => state === 'Down').map(({ name }) => `Region ${name} is down.`),
-    ...regions.flatMap(({ name, region }) =>
-      region?.status?.cutOffSince ? [`Region ${name} is ${cutOffSince(region.status.cutOffSince)}.`] : [],
-    ),
-    ...inState('Offline').map(({ name }) => `Server ${name} does not respond.`),
-    ...inState('Behind').map(({ name, lag = 0 }) => `Server ${name} is ${plural(lag, 'entry', 'entries')} behind.`),
+    ...leaderless.map((name): Fault => ({ kind: 'NoLeader', name, text: `The ${name} group has no leader.` })),
+    ...regions.flatMap(regionProblems),
+    ...inState('Offline').map(({ name }) => ofServer(name, 'does not respond')),
+    ...inState('Behind').map(({ name, lag = 0 }) => ofServer(name, `is ${plural(lag, 'entry', 'entries')} behind`)),
     ...servers.flatMap(({ name, server }) => {
       const settings = server.status?.differingSettings ?? [];
-      return settings.length > 0 ? [`Server ${name} differs from the others in ${settings.join(', ')}.`] : [];
+      return settings.length > 0 ? [ofServer(name, `differs from the others in ${settings.join(', ')}`)] : [];
     }),
   ];
 }
 
 /** A regional group can be lost although all servers respond, because its own have been removed. */
-function groupProblems({ metadata, spec, status }: StoreGroup): string[] {
+function groupProblems({ metadata: { name }, spec, status }: StoreGroup): Fault[] {
   if (spec?.class === 'MultiRegion' || !status?.established) return [];
-  if (!status.ready) return [`Store group ${metadata.name} is not ready.`];
-  return status.restoreCommand ? [`Store group ${metadata.name} needs a restore.`] : [];
+  if (!status.ready) return [{ kind: 'GroupNotReady', name, text: `Store group ${name} is not ready.` }];
+  if (!status.restoreCommand) return [];
+  return [{ kind: 'GroupNeedsRestore', name, text: `Store group ${name} needs a restore.` }];
 }
 
 /** Returns the health of the regions and of the quorum. Without `regions`, those that have no server are left out. */

@@ -1,0 +1,138 @@
+/**
+ * The failures of the installation, each with the tenant clusters that it affects. A member may read neither servers
+ * nor connected clusters, so the statuses of the tenant clusters are a second source.
+ */
+
+import type { Cluster, Tenant } from '@/api/resources';
+import { command, cutOffSince, sentence } from '@/lib/format';
+import { paths, withSearch } from '@/lib/paths';
+import { findCondition, hostOf, tenantState } from '@/lib/tenant';
+import type { Fault } from '../regions/health';
+import type { Problem } from './problem';
+
+const code = (...words: string[]) => `\`${command('hanse', ...words)}\``;
+const inRegion = (tenants: readonly Tenant[], name: string) =>
+  tenants.filter(({ status }) => status?.store?.region === name);
+const inGroup = (tenants: readonly Tenant[], name: string) =>
+  tenants.filter(({ status }) => status?.store?.group === name);
+
+/** Returns the problem of a fault, for a user who may read the servers. */
+function faultProblem({ kind, name, text }: Fault, tenants: readonly Tenant[]): Problem {
+  const problem = { tone: 'danger', title: text.replace(/\.$/, ''), to: '/regions' } as const;
+
+  switch (kind) {
+    case 'RegionDown':
+    case 'RegionCutOff':
+      return {
+        ...problem,
+        affected: inRegion(tenants, name),
+        next: `Start its servers or restore its network. If they are gone, run ${code('region', 'replace', name)}.`,
+        to: withSearch('/regions', { region: name }),
+      };
+    case 'NoLeader':
+      return {
+        ...problem,
+        affected: inGroup(tenants, name),
+        next: `If an election does not end within seconds, run ${code('doctor')}.`,
+      };
+    case 'Server':
+      return { ...problem, next: `Run ${code('doctor')} for the cause.`, to: withSearch('/regions', { server: name }) };
+    case 'GroupNotReady':
+      return {
+        ...problem,
+        affected: inGroup(tenants, name),
+        next: `Start its servers. If they are lost for good, run ${code('store-group', 'repair', name)}.`,
+      };
+    case 'GroupNeedsRestore':
+      return { ...problem, affected: inGroup(tenants, name), next: `Run ${code('doctor')} for the command.` };
+  }
+}
+
+/** Returns a problem for each region that the tenant clusters report as cut off. */
+function cutOffProblems(tenants: readonly Tenant[]): Problem[] {
+  const regions = new Map<string, string>();
+  for (const { status } of tenants) {
+    if (status?.store?.cutOffSince) regions.set(status.store.region ?? '', status.store.cutOffSince);
+  }
+
+  return [...regions].map(([region, since]) => ({
+    tone: 'danger',
+    title: `Region ${region} is ${cutOffSince(since)}`,
+    detail: 'Its regional tenant clusters may still work through the gateway of that region.',
+    affected: inRegion(tenants, region),
+    next: 'Tell an administrator. Changes take effect when the region is back.',
+    to: withSearch('/tenants', { status: 'Unknown' }),
+    since,
+  }));
+}
+
+/** Returns a problem for each command with which the missing data of tenant clusters is restored. */
+function restoreProblems(tenants: readonly Tenant[]): Problem[] {
+  const commandOf = ({ status }: Tenant) => status?.store?.restoreCommand;
+  const commands = new Set(tenants.flatMap((tenant) => commandOf(tenant) ?? []));
+
+  return [...commands].map((restore) => ({
+    tone: 'danger',
+    title: 'Data is missing from the store, and waits for a restore',
+    affected: tenants.filter((tenant) => commandOf(tenant) === restore),
+    next: `An administrator must run \`${restore}\`.`,
+    to: withSearch('/tenants', { status: 'Pending' }),
+  }));
+}
+
+/** Returns the failures of regions, servers and store groups. */
+export function storeProblems(faults: readonly Fault[], tenants: readonly Tenant[]): Problem[] {
+  const restores = restoreProblems(tenants);
+  const cutOff = faults.filter(({ kind }) => kind === 'RegionCutOff').map(({ name }) => name);
+  const elsewhere = tenants.filter(({ status }) => !cutOff.includes(status?.store?.region ?? ''));
+
+  // The tenant clusters of a group that needs a restore have the command.
+  const hasCommand = (group: string) => inGroup(tenants, group).some(({ status }) => status?.store?.restoreCommand);
+  const others = faults.filter(({ kind, name }) => kind !== 'GroupNeedsRestore' || !hasCommand(name));
+
+  return [...others.map((fault) => faultProblem(fault, tenants)), ...cutOffProblems(elsewhere), ...restores];
+}
+
+/** Returns the tenant clusters that are on a connected cluster, or whose latest move was a failover from it. */
+function tenantsOfHost(tenants: readonly Tenant[], name: string): Tenant[] {
+  return tenants.filter((tenant) => {
+    const latest = tenant.status?.placement?.history?.at(-1);
+    return hostOf(tenant) === name || (latest?.reason === 'Failover' && latest.from === name);
+  });
+}
+
+function clusterProblem({ metadata: { name }, status }: Cluster, tenants: readonly Tenant[]): Problem {
+  const connected = status?.conditions?.find(({ type }) => type === 'AgentConnected');
+  const affected = tenantsOfHost(tenants, name);
+  return {
+    tone: affected.some((tenant) => tenantState(tenant) === 'Pending') ? 'danger' : 'warning',
+    title: `Connected cluster ${name} is offline`,
+    detail: sentence(connected?.message ?? 'its agent has not connected yet'),
+    affected,
+    next: 'Start its agent or restore its network.',
+    to: paths.cluster(name),
+    since: connected?.lastTransitionTime,
+  };
+}
+
+/** Returns the connected clusters that are offline. */
+export function hostProblems(clusters: readonly Cluster[], tenants: readonly Tenant[]): Problem[] {
+  const offline = clusters.filter(({ status }) => !status?.online);
+
+  const visible = new Set(clusters.map(({ metadata }) => metadata.name));
+  const unreachable = tenants.filter((tenant) => tenant.status?.reason === 'AgentOffline');
+  const hidden = new Map(unreachable.map((tenant) => [hostOf(tenant) ?? '', tenant]));
+  for (const name of visible) hidden.delete(name);
+
+  return [
+    ...offline.map((cluster) => clusterProblem(cluster, tenants)),
+    ...[...hidden].map(([name, tenant]): Problem => ({
+      tone: 'danger',
+      title: `Connected cluster ${name} is offline`,
+      affected: tenantsOfHost(tenants, name),
+      next: 'Tenant clusters fail over if their placement allows it. If yours stay unreachable, tell an administrator.',
+      to: withSearch('/tenants', { cluster: name }),
+      since: findCondition(tenant, 'Ready')?.lastTransitionTime,
+    })),
+  ];
+}
