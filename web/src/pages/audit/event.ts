@@ -258,14 +258,19 @@ export function sentenceText(event: AuditEvent): string {
 /** Resources and subresources to which a POST asks a question, opens a session or fetches credentials. */
 const NOT_CHANGES = /^(selves|scopedtokens|\w+reviews)$|\/(exec|attach|portforward|proxy|kubeconfig|token|status)$/;
 
-/** Returns true for a change that a person made. Sign-ins, which create and delete access keys, are not changes. */
+/**
+ * Returns true for a change that a person made to the installation. Sign-ins, which create and delete access keys, are
+ * not changes. Nor are writes inside a cluster, which would crowd out the rest.
+ */
 export function isChangeByPerson(event: AuditEvent): boolean {
   const { verb = '', requestURI = '', objectRef } = event.status;
+  const isInsideCluster = Object.keys(targetOf(event)).length > 0;
   // A request that deletes a user, for example, also has an event for each of the user's keys.
   const isSideEffect = /^(accesskeys|signouts)$/.test(resourceOf(event)) && !requestURI.includes(resourceOf(event));
   return (
     ['create', 'update', 'patch', 'delete', 'deletecollection', 'sleep', 'wake'].includes(verb) &&
     objectRef !== undefined &&
+    !isInsideCluster &&
     !NOT_CHANGES.test(resourceOf(event)) &&
     resultOf(event) === 'Succeeded' &&
     !isSideEffect &&
