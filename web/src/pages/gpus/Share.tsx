@@ -7,7 +7,7 @@ import { share } from './report';
 export function Share({ count = 0, limit, label }: { count?: number; limit?: number; label: string }) {
   return (
     <div className={classes.cellUsage}>
-      {limit === undefined ? <span /> : <UsageBar ratio={share(count, limit)} label={label} />}
+      {limit === undefined ? <span /> : <UsageBar capacity ratio={share(count, limit)} label={label} />}
       <Text span truncate className={classes.amount}>
         {limit === undefined ? count : `${count} of ${limit}`}
       </Text>

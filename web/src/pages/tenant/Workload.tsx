@@ -107,7 +107,9 @@ function Figures({ tenant, census, absence }: Props & { absence: string }) {
         value={census?.pods && format(requested)}
         note={census?.pods ? note : absence}
       >
-        {census?.pods && offered > 0 && <UsageBar ratio={requested / offered} label={`${label} requested`} />}
+        {census?.pods && offered > 0 && (
+          <UsageBar ratio={requested / offered} label={`${label} requested`} capacity={names === GPU_RESOURCES} />
+        )}
       </Figure>
     );
   };
