@@ -4,13 +4,15 @@ import { useState } from 'react';
 import { useList } from '@/api/live';
 import { PROJECTS } from '@/api/resources';
 import { ActionButton } from '@/components/actions';
+import { Legend } from '@/components/charts/BarChart';
+import { Totals } from '@/components/charts/Totals';
 import { Card } from '@/components/Page';
 import { EmptyState, ErrorState, Loading, Notice } from '@/components/states';
 import { download } from '@/lib/download';
 import { sentence } from '@/lib/format';
 import { useSearchParams } from '@/lib/navigation';
-import { BarChart, Legend } from './BarChart';
 import classes from './cost.module.css';
+import { CostChart } from './CostChart';
 import { reportCsv } from './export';
 import { parsePeriod, periodChoices } from './period';
 import { formatHours, formatMoney, hoursOf, METERED, RESOURCES, type Grouping } from './report';
@@ -139,10 +141,10 @@ function Content({ report }: { report: TimedReport }) {
   const title = `Cost per ${report.step}`;
   return (
     <>
-      <Totals report={report} />
+      <CostTotals report={report} />
       <div className={classes.columns}>
         <Card title={title} actions={<Legend series={series} />}>
-          <BarChart label={title} report={report} series={series} money height={180} maxLabels={6} />
+          <CostChart label={title} report={report} series={series} money height={180} maxLabels={6} />
         </Card>
         <Card
           title="Saved by sleep"
@@ -152,7 +154,7 @@ function Content({ report }: { report: TimedReport }) {
             </Text>
           }
         >
-          <BarChart label={SAVINGS.label} report={report} series={[SAVINGS]} money height={180} maxLabels={5} />
+          <CostChart label={SAVINGS.label} report={report} series={[SAVINGS]} money height={180} maxLabels={5} />
         </Card>
       </div>
       <Breakdown report={report} />
@@ -166,27 +168,16 @@ function Content({ report }: { report: TimedReport }) {
   );
 }
 
-function Totals({ report: { total, currency } }: { report: TimedReport }) {
+function CostTotals({ report: { total, currency } }: { report: TimedReport }) {
   const totals = [
-    ['Cost', formatMoney(total.costMicros, currency)],
-    [SAVINGS.label, formatMoney(total.savingsMicros, currency)],
-    ...(['controlPlane', 'node', 'gpu'] as const).map((each) => [
-      RESOURCES[each].unit,
-      formatHours(hoursOf(total, each)),
-    ]),
+    { label: 'Cost', value: formatMoney(total.costMicros, currency) },
+    { label: SAVINGS.label, value: formatMoney(total.savingsMicros, currency) },
+    ...(['controlPlane', 'node', 'gpu'] as const).map((each) => ({
+      label: RESOURCES[each].unit,
+      value: formatHours(hoursOf(total, each)),
+    })),
   ];
-  return (
-    <section aria-label="Totals">
-      <dl className={classes.totals}>
-        {totals.map(([label, value]) => (
-          <div key={label}>
-            <dt>{label}</dt>
-            <dd>{value}</dd>
-          </div>
-        ))}
-      </dl>
-    </section>
-  );
+  return <Totals totals={totals} />;
 }
 
 function UsageChart({ report }: { report: TimedReport }) {
@@ -209,7 +200,7 @@ function UsageChart({ report }: { report: TimedReport }) {
 
   return (
     <Card title={`Usage per ${report.step}`} actions={select}>
-      <BarChart label={series.label} report={report} series={[series]} height={180} maxLabels={5} />
+      <CostChart label={series.label} report={report} series={[series]} height={180} maxLabels={5} />
     </Card>
   );
 }

@@ -1,13 +1,14 @@
 import { AppLink } from '@/components/AppLink';
+import type { Series } from '@/components/charts/BarChart';
 import { Card } from '@/components/Page';
 import { ErrorState, Loading } from '@/components/states';
-import { BarChart, type Series } from './BarChart';
 import classes from './cost.module.css';
-import { formatHours, formatMoney } from './report';
+import { CostChart } from './CostChart';
+import { formatHours, formatMoney, type Usage } from './report';
 import { hourSeries } from './series';
 import { useCostReport } from './useCostReport';
 
-const COST: Series = { label: 'Cost', color: 'var(--neutral)', value: (usage) => usage.costMicros };
+const COST: Series<Usage> = { label: 'Cost', color: 'var(--neutral)', value: (usage) => usage.costMicros };
 const CHARTS = [COST, hourSeries('controlPlane'), hourSeries('cpu'), hourSeries('gpu')];
 
 /** The overview's charts of the user's projects. */
@@ -28,7 +29,7 @@ export function UsageCard() {
                     : formatHours(series.value(data.total))}
                 </strong>
               </figcaption>
-              <BarChart
+              <CostChart
                 label={series.label}
                 report={data}
                 series={[series]}

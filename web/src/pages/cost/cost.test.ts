@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { reportCsv } from './export';
 import { parsePeriod, periodChoices, rangeOf } from './period';
-import { axisTicks, formatHours, formatMoney, hoursOf, METERED, type Report, type Usage } from './report';
+import { formatHours, formatMoney, hoursOf, METERED, type Report, type Usage } from './report';
 import { costSeries } from './series';
 
 const NOW = Date.parse('2028-03-31T23:30:00Z');
@@ -50,15 +50,6 @@ test('the first minute of usage does not look like zero', () => {
     '€1,234.57',
   ]);
   expect([0, 0.004, 1.5, 1234.5].map(formatHours)).toEqual(['0', '<0.01', '1.5', '1,235']);
-});
-
-test.each([
-  [0, [0]],
-  [1, [0, 0.25, 0.5, 0.75, 1]],
-  [41, [0, 20, 40, 60]],
-  [2100, [0, 1000, 2000, 3000]],
-])('an axis up to %d has round ticks that cover it', (max, ticks) => {
-  expect(axisTicks(max)).toEqual(ticks);
 });
 
 test('CSV has exact amounts and no formulas, and ends where metering does', () => {

@@ -90,11 +90,3 @@ export function formatTick(value: number, currency?: string): string {
   if (!currency) return value.toLocaleString('en', options);
   return (value / 1e6).toLocaleString('en', { style: 'currency', currency, ...options });
 }
-
-/** Returns up to five round values, from 0 to at least `max`. */
-export function axisTicks(max: number): number[] {
-  if (max <= 0) return [0];
-  const magnitude = 10 ** Math.floor(Math.log10(max / 4));
-  const step = magnitude * ([1, 2, 2.5, 5].find((factor) => factor * magnitude * 4 >= max) ?? 10);
-  return Array.from({ length: Math.ceil(max / step) + 1 }, (_, index) => index * step);
-}

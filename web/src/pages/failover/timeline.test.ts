@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import type { Tenant } from '@/api/resources';
 import type { Drill, HostChange } from './kinds';
-import { buildTimeline, entryTitle, formatMillis, outcome, position, relocationsOf } from './timeline';
+import { buildTimeline, entryTitle, formatMillis, outcome, relocationsOf } from './timeline';
 
 const BASE = Date.UTC(2026, 0, 1);
 const at = (seconds: number) => new Date(BASE + seconds * 1000).toISOString();
@@ -72,15 +72,6 @@ test('only the last change of a tenant cluster that is awake can be in progress'
   ]);
   const sleeping = { ...moved, status: { ...moved.status, sleep: { sleepingSince: at(51) } } };
   expect(relocationsOf(sleeping).at(-1)?.pending).toBe(false);
-});
-
-test.each([
-  [25, 50, { left: 25, width: 25 }],
-  [-50, 50, { left: 0, width: 50 }],
-  [75, Infinity, { left: 75, width: 25 }],
-  [110, 120, { left: 100, width: 0 }],
-])('an entry from %d to %d stays on the axis', (start, end, expected) => {
-  expect(position({ key: '', kind: 'Move', region: '', relocations: [], start, end }, 0, 100)).toEqual(expected);
 });
 
 test('short durations keep their tenths', () => {

@@ -134,9 +134,3 @@ export function outcome(relocation: Relocation): string {
 export function describeHost(cluster: string | undefined, region: string | undefined): string {
   return region && region !== cluster ? `${cluster} (${region})` : (cluster ?? '');
 }
-
-/** Returns the position of an entry on an axis from `from` to `to`, in percent. */
-export function position({ start, end }: Entry, from: number, to: number): { left: number; width: number } {
-  const percent = (time: number) => Math.min(Math.max(((time - from) / (to - from)) * 100, 0), 100);
-  return { left: percent(start), width: Math.max(percent(end) - percent(start), 0) };
-}

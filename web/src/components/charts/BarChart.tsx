@@ -1,43 +1,50 @@
 import { useState, type KeyboardEvent } from 'react';
-import classes from './cost.module.css';
-import { formatStep } from './period';
-import { axisTicks, formatHours, formatMoney, formatTick, type Usage } from './report';
-import type { TimedReport } from './useCostReport';
+import { axisTicks } from './axis';
+import classes from './bars.module.css';
 
-export interface Series {
+export interface Series<Point> {
   label: string;
   color: string;
-  value: (usage: Usage) => number;
+  value: (point: Point) => number;
 }
 
-interface BarChartProps {
+/** How the values of a chart read. */
+export interface Unit {
+  /** Least extent of the axis. Smaller values would need longer labels. */
+  minimum: number;
+  format: (value: number) => string;
+  /** Formats a label of the axis, which has space for six characters. */
+  formatTick: (value: number) => string;
+}
+
+interface BarChartProps<Point> {
   /** Accessible name of the chart. */
   label: string;
-  report: TimedReport;
-  series: Series[];
-  /** True if the values are millionths of the report's currency. Otherwise they are hours. */
-  money?: boolean;
+  /** One for each bar, oldest first. */
+  points: readonly Point[];
+  series: Series<Point>[];
+  unit: Unit;
+  /** Names the time of a bar. */
+  timeOf: (point: Point) => string;
+  /** Time zone of those names, if it is not the user's. */
+  zone?: string;
   /** Height of the bars' area, in pixels. */
   height: number;
   /** Most labels on the time axis. */
   maxLabels: number;
 }
 
-/** Least extent of an axis, in millionths of a currency or in hours. Smaller values would need longer labels. */
-const MIN_AXIS = { money: 4000, hours: 0.04 };
 const KEY_STEPS: Record<string, number> = { ArrowLeft: -1, ArrowRight: 1, Home: -Infinity, End: Infinity };
 
 /** Stacked bars over time. The pointer or the arrow keys select a bar, whose values are then shown and announced. */
-export function BarChart({ label, report, series, money, height, maxLabels }: BarChartProps) {
+export function BarChart<Point>(props: BarChartProps<Point>) {
+  const { label, points, series, unit, timeOf, height, maxLabels } = props;
   const [selected, setSelected] = useState<number>();
 
-  const { series: points, step, currency } = report;
   const totals = points.map((point) => series.reduce((sum, { value }) => sum + value(point), 0));
-  const minimum = money ? MIN_AXIS.money : MIN_AXIS.hours;
-  const ticks = axisTicks(totals.some(Boolean) ? Math.max(minimum, ...totals) : 0);
+  const ticks = axisTicks(totals.some(Boolean) ? Math.max(unit.minimum, ...totals) : 0);
 
   const percent = (value: number) => `${(100 * value) / (ticks.at(-1) || 1)}%`;
-  const format = (value: number) => (money ? formatMoney(value, currency) : formatHours(value));
   const stride = Math.ceil(points.length / maxLabels);
   const latest = Math.max(0, totals.findLastIndex(Boolean));
 
@@ -66,12 +73,12 @@ export function BarChart({ label, report, series, money, height, maxLabels }: Ba
       >
         {ticks.map((tick) => (
           <div key={tick} className={classes.tick} style={{ bottom: percent(tick) }} aria-hidden>
-            <span>{formatTick(tick, money ? currency : undefined)}</span>
+            <span>{unit.formatTick(tick)}</span>
           </div>
         ))}
         {points.map((point, index) => (
           <div
-            key={point.start}
+            key={index}
             className={classes.bar}
             data-selected={index === selected || undefined}
             onPointerEnter={() => setSelected(index)}
@@ -81,22 +88,21 @@ export function BarChart({ label, report, series, money, height, maxLabels }: Ba
               ({ color, value }) =>
                 value(point) > 0 && <div key={color} style={{ height: percent(value(point)), background: color }} />,
             )}
-            {index % stride === 0 && <span>{formatStep(point.start, step)}</span>}
+            {index % stride === 0 && <span>{timeOf(point)}</span>}
           </div>
         ))}
         {ticks.length === 1 && <div className={classes.nothing}>None in this period</div>}
         <div aria-live="polite" aria-atomic>
-          {selected !== undefined && <Values report={report} index={selected} series={series} format={format} />}
+          {selected !== undefined && <Values {...props} index={selected} />}
         </div>
       </div>
     </div>
   );
 }
 
-type ValuesProps = Pick<BarChartProps, 'report' | 'series'> & { index: number; format: (value: number) => string };
-
 /** The values of one bar, on the side of it that has more space. */
-function Values({ report: { series: points, step }, index, series, format }: ValuesProps) {
+function Values<Point>(props: BarChartProps<Point> & { index: number }) {
+  const { points, series, unit, timeOf, zone, index } = props;
   const point = points[index];
   if (!point) return null;
   const offset = (bars: number) => `${(100 * bars) / Math.max(points.length, 2)}%`;
@@ -104,20 +110,20 @@ function Values({ report: { series: points, step }, index, series, format }: Val
   return (
     <div className={classes.values} style={position}>
       <strong>
-        {formatStep(point.start, step)} {step === 'hour' && 'UTC '}
-        {series.length > 1 && <span>{format(series.reduce((sum, { value }) => sum + value(point), 0))}</span>}
+        {timeOf(point)} {zone && `${zone} `}
+        {series.length > 1 && <span>{unit.format(series.reduce((sum, { value }) => sum + value(point), 0))}</span>}
       </strong>
       {series.toReversed().map(({ label, color, value }) => (
         <div key={label}>
           <i className={classes.swatch} style={{ background: color }} />
-          {label} <span>{format(value(point))}</span>
+          {label} <span>{unit.format(value(point))}</span>
         </div>
       ))}
     </div>
   );
 }
 
-export function Legend({ series }: { series: Series[] }) {
+export function Legend({ series }: { series: { label: string; color: string }[] }) {
   return (
     <ul className={classes.legend} aria-label="Legend">
       {series.map(({ label, color }) => (
