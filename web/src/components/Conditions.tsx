@@ -43,6 +43,16 @@ export function FeedItem({ icon: Icon, tone, title, note, time, children }: Feed
   );
 }
 
+/** A line that unfolds to a `Feed`. */
+export function Folded({ summary, open, children }: { summary: string; open?: boolean; children: ReactNode }) {
+  return (
+    <details className={classes.folded} open={open}>
+      <summary>{summary}</summary>
+      {children}
+    </details>
+  );
+}
+
 interface Condition {
   type?: string;
   status?: string;
@@ -103,10 +113,9 @@ export function Conditions({ conditions = [], toneOf, folded }: ConditionsProps)
     <>
       {feed(sorted.filter(({ isFolded }) => !isFolded))}
       {quiet.length > 0 && (
-        <details className={classes.folded}>
-          <summary>{plural(quiet.length, 'condition needs', 'conditions need')} no attention</summary>
+        <Folded summary={`${plural(quiet.length, 'condition needs', 'conditions need')} no attention`}>
           {feed(quiet)}
-        </details>
+        </Folded>
       )}
     </>
   );

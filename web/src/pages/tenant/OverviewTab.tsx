@@ -22,6 +22,7 @@ import {
   usesHostNodes,
   waitingFor,
 } from '@/lib/tenant';
+import { AvailabilityCard } from '../availability/AvailabilityCard';
 import { formatAmount, quotaLabel } from '../projects/quotas';
 import { CredentialsCard } from './CredentialsCard';
 import { EncryptionCard } from './EncryptionCard';
@@ -94,6 +95,7 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
         </Notice>
       )}
       {!isSpace(tenant) && <Workload tenant={tenant} />}
+      {!isSpace(tenant) && <AvailabilityCard tenant={tenant} />}
       <div className={classes.columns}>
         <Stack>
           <Card title="Conditions" flush>
