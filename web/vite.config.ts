@@ -42,6 +42,7 @@ export default defineConfig({
       '/version': proxy,
       '/diagnostics': proxy,
       '/storage': proxy,
+      '/top': proxy,
     },
     fs: { allow: ['.', NODE_EXAMPLES] },
   },

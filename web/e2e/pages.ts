@@ -16,6 +16,7 @@ export const PAGES: Record<string, string> = {
   tenant: '/tenants/default/demo',
   'tenant-connect': '/tenants/default/demo?dialog=connect',
   'tenant-sleeping': '/tenants/ml-research/vision-eval',
+  'tenant-load': '/tenants/default/demo/load',
   'tenant-configuration': '/tenants/default/demo/configuration',
   'tenant-upgrade': '/tenants/ml-research/vision-eval/upgrade',
   'tenant-snapshots': '/tenants/default/demo/snapshots',
@@ -46,6 +47,7 @@ export const PAGES: Record<string, string> = {
   'create-project': '/projects?create=true',
   project: '/projects/ml-research',
   'project-members': '/projects/ml-research/members',
+  'project-load': '/projects/ml-research/load',
   'project-quotas': '/projects/ml-research/quotas',
   'project-allowed': '/projects/ml-research/allowed',
   'project-secrets': '/projects/ml-research/secrets',
@@ -63,6 +65,7 @@ export const PAGES: Record<string, string> = {
   'template-tenants': '/templates/ml-workspace/tenants',
   'template-rollout': '/templates/ml-workspace/rollout',
   'template-settings': '/templates/ml-workspace/settings',
+  load: '/load',
   cost: '/cost',
   prices: '/cost/prices',
 

@@ -1,4 +1,5 @@
 import {
+  Activity,
   BookOpen,
   Boxes,
   Coins,
@@ -44,6 +45,7 @@ export const ROUTES: Record<string, Load> = {
   '/projects/$name/{-$tab}': () => import('@/pages/projects/ProjectPage'),
   '/templates': () => import('@/pages/templates/TemplatesPage'),
   '/templates/$name/{-$tab}': () => import('@/pages/templates/TemplatePage'),
+  '/load': () => import('@/pages/load/LoadPage'),
   '/cost/{-$tab}': () => import('@/pages/cost/CostPage'),
 
   '/clusters': () => import('@/pages/clusters/ClustersPage'),
@@ -102,6 +104,7 @@ export const NAVIGATION: { title?: string; items: NavigationItem[] }[] = [
       { label: 'Apps', to: '/apps', icon: Package },
       { label: 'Projects', to: '/projects', icon: FolderKanban, key: 'p' },
       { label: 'Templates', to: '/templates', icon: LayoutTemplate, key: 'm' },
+      { label: 'Load', to: '/load', icon: Activity },
       { label: 'Cost', to: '/cost', icon: Coins },
     ],
   },

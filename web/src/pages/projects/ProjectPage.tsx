@@ -29,6 +29,7 @@ const IntegrationsTab = lazy(async () => ({
   default: (await import('./integrations/IntegrationsTab')).IntegrationsTab,
 }));
 
+const LoadTab = lazy(async () => ({ default: (await import('../load/LoadTab')).LoadTab }));
 const AuditLog = lazy(async () => ({ default: (await import('../audit/AuditPage')).AuditLog }));
 
 const BREADCRUMBS = [{ label: 'Projects', to: '/projects' }];
@@ -86,6 +87,7 @@ function Details({ project }: { project: Project }) {
             count: countMembers(project),
             content: <MembersTab project={project} />,
           },
+          { id: 'load', label: 'Load', content: <LoadTab project={metadata.name} /> },
           { id: 'quotas', label: 'Quotas', content: <QuotasTab project={project} /> },
           { id: 'allowed', label: 'Policy', content: <PolicyTab project={project} /> },
           { id: 'secrets', label: 'Secrets', content: <SecretsTab project={project} /> },

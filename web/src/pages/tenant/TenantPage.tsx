@@ -20,6 +20,7 @@ import { UpgradeTab } from './UpgradeTab';
 
 const AppsTab = lazy(async () => ({ default: (await import('../apps/InstalledApps')).InstalledApps }));
 const WorkloadsTab = lazy(async () => ({ default: (await import('../workloads/WorkloadsTab')).WorkloadsTab }));
+const LoadTab = lazy(async () => ({ default: (await import('../load/LoadTab')).LoadTab }));
 const NodesTab = lazy(async () => ({ default: (await import('../nodes/NodesTab')).NodesTab }));
 const PlacementTab = lazy(async () => ({ default: (await import('./PlacementTab')).PlacementTab }));
 const SnapshotsTab = lazy(async () => ({ default: (await import('../snapshots/SnapshotsTab')).SnapshotsTab }));
@@ -61,6 +62,11 @@ function tabs(tenant: Tenant): Tab[] {
   return [
     { id: 'overview', label: 'Overview', content: <OverviewTab tenant={tenant} /> },
     { id: 'workloads', label: 'Workloads', content: <WorkloadsTab tenant={tenant} /> },
+    {
+      id: 'load',
+      label: 'Load',
+      content: <LoadTab key={tenant.metadata.uid} project={target.project} tenant={target.name} />,
+    },
     isManaged && { id: 'apps', label: 'Apps', content: <AppsTab target={target} /> },
     !usesHostNodes(tenant) && { id: 'nodes', label: 'Nodes', content: <NodesTab tenant={tenant} /> },
     isManaged && { id: 'logs', label: 'Logs', content: <LogsTab tenant={tenant} /> },
