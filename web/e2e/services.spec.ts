@@ -40,7 +40,7 @@ const row = (page: Page, hasText: string) => page.getByRole('row').filter({ hasT
 
 async function chooseAction(page: Page, rowText: string, action: string) {
   await row(page, rowText).getByRole('button', { name: 'Actions for' }).click();
-  await page.getByRole('menuitem', { name: action }).click();
+  await page.getByRole('menuitem', { name: action, exact: true }).click();
 }
 
 test('a member takes, restores, clones and deletes a snapshot', async ({ context, page, api }) => {

@@ -33,6 +33,7 @@ test.each([
     tenant({ phase: 'Ready', ...unmet('ScheduledSnapshots') }),
     ['Scheduled snapshots of a are failing'],
   ],
+  ['not archived', tenant({ phase: 'Ready', history: { problem: 'full' } }), ['Changes of a are not being archived']],
   ['outdated', tenant({ phase: 'Ready', ...unmet('TemplateSynced') }), ['1 tenant cluster is behind template t']],
 ])('a tenant cluster that is %s', (_, subject, want) => {
   expect(titles({ tenants: [subject] })).toEqual(want);

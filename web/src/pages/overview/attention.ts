@@ -84,6 +84,18 @@ function snapshotProblem(tenant: Tenant): Problem | undefined {
   };
 }
 
+function historyProblem(tenant: Tenant): Problem | undefined {
+  const problem = tenant.status?.history?.problem;
+  if (!problem) return undefined;
+  return {
+    tone: 'warning',
+    title: `Changes of ${tenant.metadata.name} are not being archived`,
+    detail: sentence(problem),
+    next: 'Remove the cause. Until then, take a snapshot before a risky change.',
+    to: paths.tenant(projectOf(tenant), tenant.metadata.name, 'snapshots'),
+  };
+}
+
 function workloadProblem(tenant: Tenant, [first, ...others]: WorkloadProblem[]): Problem[] {
   if (!first) return [];
   const { name } = tenant.metadata;
@@ -147,6 +159,7 @@ export function findProblems(fleet: Fleet, now: number): Problem[] {
     ...capped(findings.map(failedCheck), 'more check', '/operations'),
     ...inside.flatMap((each) => workloadProblem(each.tenant, each.problems)),
     ...capped(tenants.map(snapshotProblem), 'more snapshot schedule', '/tenants'),
+    ...capped(tenants.map(historyProblem), 'more archive', '/tenants'),
   ];
   const outdated = countBy(tenants.filter(outdatedReason), ({ spec }) => spec?.templateRef?.name ?? '');
   for (const [template, count] of [...outdated].slice(0, MAX_NAMED)) {

@@ -1,5 +1,5 @@
 import { Modal, Stack, Tooltip } from '@mantine/core';
-import { Camera, CopyPlus, RotateCcw, Trash2 } from 'lucide-react';
+import { Camera, CopyPlus, FolderSync, RotateCcw, Trash2 } from 'lucide-react';
 import { useList } from '@/api/live';
 import { objectKey, TENANTS, type Tenant } from '@/api/resources';
 import { remove } from '@/api/write';
@@ -15,21 +15,24 @@ import { useSearchParams } from '@/lib/navigation';
 import { Phase } from '../nodes/Phase';
 import { tenantAction } from '../tenant/tenant';
 import { CloneDialog, RestoreDialog, TakeDialog } from './dialogs';
+import { HistoryCard } from './HistoryCard';
 import {
   busyReason,
   phaseOf,
   snapshotCommand,
   SNAPSHOTS,
+  sourceOf,
   undeletableReason,
   unusableReason,
   type Snapshot,
 } from './model';
+import { NamespaceDialog } from './NamespaceDialog';
 import { FailureNotice, RestoreNotice, Schedule } from './status';
 
 const TRIGGERS = { Manual: 'Manual', Schedule: 'Schedule', Restore: 'Before a restore', History: 'History' };
 
 const timeOf = ({ metadata, status }: Snapshot) => status?.takenAt ?? metadata.creationTimestamp;
-const problemOf = ({ status }: Snapshot) => status?.deletionError ?? status?.message;
+const problemOf = ({ status }: Snapshot) => status?.deletionError ?? status?.changes?.readError ?? status?.message;
 const noteOf = (snapshot: Snapshot) => sentence(problemOf(snapshot) ?? '') || snapshot.spec?.description;
 
 const COLUMNS: Column<Snapshot>[] = [
@@ -101,12 +104,14 @@ export function SnapshotsTab({ tenant }: { tenant: Tenant }) {
     <>
       <RestoreNotice tenant={tenant} snapshots={list.items} />
       <FailureNotice tenant={tenant} snapshots={list.items} />
+      <HistoryCard tenant={tenant} snapshots={list.items} />
       <Schedule tenant={tenant} />
       <DataTable
         label="Snapshots"
         list={list}
         columns={COLUMNS}
         defaultSort="age"
+        maxHeight={600}
         rowKey={objectKey}
         onRowClick={({ metadata }) => update({ snapshot: metadata.name }, { push: true })}
         rowMenu={(snapshot) => <Actions tenant={tenant} snapshot={snapshot} />}
@@ -161,11 +166,14 @@ function Actions({ tenant, snapshot }: { tenant: Tenant; snapshot: Snapshot }) {
   const update = tenantAction('update', tenant);
 
   const open = (Dialog: typeof RestoreDialog) => () =>
-    openDialog((close) => <Dialog tenant={tenant} snapshot={snapshot} onClose={close} />);
+    openDialog((close) => <Dialog tenant={tenant} source={sourceOf(snapshot)} onClose={close} />);
   const askToDelete = () =>
     confirm({
       title: `Delete snapshot ${name}?`,
-      body: 'Its file is deleted from the storage. This cannot be undone.',
+      body:
+        snapshot.status?.trigger === 'History'
+          ? 'It is deleted with the changes after it. Those times can never be restored again.'
+          : 'Its file is deleted from the storage. This cannot be undone.',
       action: 'Delete snapshot',
       danger: true,
       cli: snapshotCommand('delete', tenant, name),
@@ -181,6 +189,14 @@ function Actions({ tenant, snapshot }: { tenant: Tenant; snapshot: Snapshot }) {
         onClick={open(RestoreDialog)}
       >
         Restore
+      </ActionMenuItem>
+      <ActionMenuItem
+        icon={FolderSync}
+        requires={tenantAction('use', tenant)}
+        disabledReason={unusableReason(snapshot) || busyReason(tenant)}
+        onClick={open(NamespaceDialog)}
+      >
+        Restore a namespace
       </ActionMenuItem>
       <ActionMenuItem
         icon={CopyPlus}

@@ -5,23 +5,37 @@ import { create, write, type WriteOptions } from '@/api/write';
 import { Age } from '@/components/Age';
 import { ConfirmDialog } from '@/components/ConfirmDialog';
 import { Notice } from '@/components/states';
+import { formatTime } from '@/lib/format';
 import { useGo } from '@/lib/navigation';
 import { paths } from '@/lib/paths';
 import { projectOf, runtimeOf, tenantState } from '@/lib/tenant';
 import { CheckedDialog } from '../failover/CheckedDialog';
 import { tenantAction } from '../tenant/tenant';
-import { namePrefix, snapshotCommand, SNAPSHOTS, type Snapshot } from './model';
+import { namePrefix, restoreCommand, snapshotCommand, SNAPSHOTS, sourceField, type Source } from './model';
 
 /** Pause in typing after which a clone's name is checked. */
 const CHECK_DELAY_MS = 400;
 
-interface DialogProps {
+export interface DialogProps {
   tenant: Tenant;
-  snapshot: Snapshot;
+  source: Source;
   onClose: () => void;
 }
 
-export function TakeDialog({ tenant, onClose }: Omit<DialogProps, 'snapshot'>) {
+/** Names a source and its age, to follow "as they were". */
+export function SourceText({ source }: { source: Source }) {
+  return 'at' in source ? (
+    <>
+      at {formatTime(source.at)}, <Age time={source.at} relative />
+    </>
+  ) : (
+    <>
+      in snapshot {source.snapshot}, which was taken <Age time={source.takenAt} relative />
+    </>
+  );
+}
+
+export function TakeDialog({ tenant, onClose }: Omit<DialogProps, 'source'>) {
   const [description, setDescription] = useInputState('');
   const { name, namespace, uid } = tenant.metadata;
 
@@ -55,7 +69,7 @@ function restore(tenant: Tenant, body: object, options?: WriteOptions) {
   return write(objectPath(TENANTS, tenant, 'restore'), { body, ...options });
 }
 
-export function RestoreDialog({ tenant, snapshot: { metadata, status }, onClose }: DialogProps) {
+export function RestoreDialog({ tenant, source, onClose }: DialogProps) {
   const [saveFirst, setSaveFirst] = useInputState(true);
   const { name } = tenant.metadata;
 
@@ -68,13 +82,13 @@ export function RestoreDialog({ tenant, snapshot: { metadata, status }, onClose 
       body={
         <Stack>
           <Text>
-            All objects return to their state in snapshot {metadata.name}, which was taken{' '}
-            <Age time={status?.takenAt} relative />. Later changes are lost.{' '}
+            All objects return to their state <SourceText source={source} />. Later changes are lost, and the contents
+            of volumes are not restored.{' '}
             {tenantState(tenant) === 'Sleeping' ? 'The tenant cluster stays asleep.' : 'The control plane restarts.'}
           </Text>
           {runtimeOf(tenant) === 'helm' && (
             <Notice tone="warning" title="Newer volumes are deleted">
-              Volumes that were created after the snapshot are deleted. No snapshot can bring their contents back.
+              Volumes that were created since then are deleted. No snapshot can bring their contents back.
             </Notice>
           )}
           <Checkbox
@@ -85,14 +99,14 @@ export function RestoreDialog({ tenant, snapshot: { metadata, status }, onClose 
           />
         </Stack>
       }
-      cli={snapshotCommand('restore', tenant, metadata.name, !saveFirst && '--skip-safety-snapshot')}
-      run={() => restore(tenant, { snapshot: metadata.name, skipSafetySnapshot: !saveFirst })}
+      cli={restoreCommand(tenant, source, !saveFirst && '--skip-safety-snapshot')}
+      run={() => restore(tenant, { ...sourceField(source), skipSafetySnapshot: !saveFirst })}
       close={onClose}
     />
   );
 }
 
-export function CloneDialog({ tenant, snapshot: { metadata, status }, onClose }: DialogProps) {
+export function CloneDialog({ tenant, source, onClose }: DialogProps) {
   const go = useGo();
   const [typed, setTyped] = useInputState('');
   const [into] = useDebouncedValue(typed.trim(), CHECK_DELAY_MS);
@@ -103,19 +117,18 @@ export function CloneDialog({ tenant, snapshot: { metadata, status }, onClose }:
       title={`Clone ${tenant.metadata.name}`}
       action="Create clone"
       requires={tenantAction('update', tenant)}
-      inputs={[metadata.uid, into]}
+      inputs={[source, into]}
       // Without a name, the same request would restore the tenant cluster itself.
       incomplete={into ? unchecked : 'Enter a name.'}
       accepted={`${into} can be created in ${projectOf(tenant)}.`}
-      cli={snapshotCommand('restore', tenant, metadata.name, '--into', into)}
-      run={(options) => restore(tenant, { snapshot: metadata.name, into }, options)}
+      cli={restoreCommand(tenant, source, '--into', into)}
+      run={(options) => restore(tenant, { ...sourceField(source), into }, options)}
       onDone={() => go(paths.tenant(projectOf(tenant), into, 'snapshots'))}
       onClose={onClose}
     >
       <Text>
-        The new tenant cluster starts with the objects of snapshot {metadata.name}, which was taken{' '}
-        <Age time={status?.takenAt} relative />. Its workloads run too, with the same Secrets. The original does not
-        change.
+        The new tenant cluster starts with the objects as they were <SourceText source={source} />. Its workloads run
+        too, with the same Secrets. The original does not change.
       </Text>
       <TextInput
         label="Name of the clone"

@@ -6,6 +6,23 @@ import { terminatingReason } from '../tenant/tenant';
 export type Snapshot = ObjectOf<'dev.hanse.v1.VirtualClusterSnapshot'>;
 export const SNAPSHOTS = resource<Snapshot>('hanse.dev/v1', 'VirtualClusterSnapshot', 'virtualclustersnapshots');
 
+/** What a restore reads: a snapshot, or the history at an RFC 3339 time. */
+export type Source = { snapshot: string; takenAt?: string } | { at: string };
+
+export function sourceOf({ metadata, status }: Snapshot): Source {
+  return { snapshot: metadata.name, takenAt: status?.takenAt };
+}
+
+/** Returns the field with which a request selects a source. */
+export function sourceField(source: Source): { snapshot: string } | { at: string } {
+  return 'at' in source ? { at: source.at } : { snapshot: source.snapshot };
+}
+
+export function restoreCommand(tenant: Tenant, source: Source, ...flags: (string | false)[]): string {
+  const words = 'at' in source ? ['--at', source.at] : [source.snapshot];
+  return snapshotCommand('restore', tenant, ...words, ...flags);
+}
+
 export function phaseOf({ metadata, status }: Snapshot): string {
   return metadata.deletionTimestamp ? 'Deleting' : (status?.phase ?? 'Pending');
 }

@@ -6,12 +6,12 @@ import { Age } from '@/components/Age';
 import { openDialog } from '@/components/dialogHost';
 import { Card, Facts } from '@/components/Page';
 import { Notice } from '@/components/states';
-import { sentence } from '@/lib/format';
+import { formatTime, sentence } from '@/lib/format';
 import { findCondition } from '@/lib/tenant';
 import { DefinitionLink } from '../definition/DefinitionLink';
 import { tenantAction } from '../tenant/tenant';
 import { RestoreDialog } from './dialogs';
-import { isRestoring, unusableReason, type Snapshot } from './model';
+import { isRestoring, sourceOf, unusableReason, type Snapshot } from './model';
 
 interface NoticeProps {
   tenant: Tenant;
@@ -25,7 +25,9 @@ export function RestoreNotice({ tenant, snapshots }: NoticeProps) {
 
   const { phase, message = '', percent = 0, clonedFrom } = restore;
   const origin = clonedFrom ? ` of ${clonedFrom}` : '';
-  const source = restore.snapshot ? `snapshot ${restore.snapshot}${origin}` : 'a backup';
+  let source = 'a backup';
+  if (restore.at) source = `the state${origin} at ${formatTime(restore.at)}`;
+  else if (restore.snapshot) source = `snapshot ${restore.snapshot}${origin}`;
   const finished = <Age time={restore.finishedAt} relative />;
 
   if (isRestoring(tenant)) {
@@ -49,7 +51,7 @@ export function RestoreNotice({ tenant, snapshots }: NoticeProps) {
     <ActionButton
       variant="default"
       requires={tenantAction('update', tenant)}
-      onClick={() => openDialog((close) => <RestoreDialog tenant={tenant} snapshot={safety} onClose={close} />)}
+      onClick={() => openDialog((close) => <RestoreDialog tenant={tenant} source={sourceOf(safety)} onClose={close} />)}
     >
       Undo
     </ActionButton>
