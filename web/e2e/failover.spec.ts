@@ -87,6 +87,15 @@ test('a page whose region is killed says so, and catches up through another @mai
   await expect(connectionStatus(page)).toHaveText(new RegExp(`^Live\\s*via (?!${server})`));
   await expect(page.getByRole('alert')).toBeHidden();
   expect(liveSince(await claims(), 'Reconnecting').filter(({ status }) => status.endsWith(`${server}`))).toEqual([]);
+
+  await page.getByRole('link', { name: 'Overview', exact: true }).click();
+  const attention = page.getByRole('main').getByRole('region').first();
+  await expect(attention).toHaveAccessibleName('Needs attention');
+  await expect(attention).toContainText(
+    new RegExp(`Region ${region} is (down|cut off).*hanse region replace ${region}`),
+  );
+  await page.getByRole('link', { name: 'Load', exact: true }).click();
+  await expect(page.getByText(`Server ${server} does not respond, so its requests are missing`)).toBeVisible();
 });
 
 test('a page whose server has lost its quorum is stale until the quorum returns', async ({ page, api, regions }) => {
