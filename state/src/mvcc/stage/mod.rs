@@ -24,7 +24,7 @@ use crate::mvcc::{ApplyError, Shared, alarm, audit, ownership, validate};
 use crate::pb::CommandResult;
 use crate::pb::command::{self, command::Op};
 use crate::pb::{self, Command};
-use hanse_base::fault_injection::{Bug, journal};
+use hanse_base::fault_injection::{Bug, journal, planted};
 use hanse_base::simulation::is_planted;
 use hanse_meta::HostFence;
 use hanse_meta::audit::Head;
@@ -223,7 +223,7 @@ impl Stage {
             && self.revision > before
         {
             debug_assert!(
-                fence.admits(epoch),
+                fence.admits(epoch) || planted(Bug::NoFence),
                 "a host has written with epoch {epoch}, behind {fence:?}"
             );
             let change = self.commits.last().and_then(|(_, commit)| commit.changes.first());
