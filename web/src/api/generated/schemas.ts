@@ -2951,7 +2951,7 @@ export interface components {
                  * @description Lifecycle phase.
                  * @enum {string}
                  */
-                phase?: "Pending" | "Ready" | "Sleeping" | "Failed";
+                phase?: "Pending" | "Ready" | "Sleeping" | "Failed" | "Unknown";
                 /** @description Reason of the first failing condition. */
                 reason?: string;
                 /** @description The part of its project's compute quotas that the space holds. */
@@ -4254,6 +4254,31 @@ export interface components {
                     /** @description Version of the chart that is requested, if it is not the one that runs. */
                     targetChartVersion?: string;
                 };
+                /** @description The times to which it can be restored. Absent until its changes are first archived. */
+                history?: {
+                    /** @description Number of hours for which changes are kept. It is 0 if they are no longer archived. */
+                    hours?: number;
+                    /** @description Earlier times that can be restored, oldest first. */
+                    intervals?: {
+                        /**
+                         * Format: date-time
+                         * @description Its first time.
+                         */
+                        from?: string;
+                        /**
+                         * Format: date-time
+                         * @description Its last time.
+                         */
+                        until?: string;
+                    }[];
+                    /** @description Why changes are not being archived although they should be. */
+                    problem?: string;
+                    /**
+                     * Format: date-time
+                     * @description Every time from this one until now can be restored. Absent while changes are not being archived.
+                     */
+                    since?: string;
+                };
                 /** @description The `cpu`, `memory` and `gpus` that its pods request on shared nodes, as the host last reported them. */
                 hostRequests?: {
                     [key: string]: string;
@@ -4370,7 +4395,7 @@ export interface components {
                  * @description Lifecycle phase.
                  * @enum {string}
                  */
-                phase?: "Pending" | "Ready" | "Sleeping" | "Failed";
+                phase?: "Pending" | "Ready" | "Sleeping" | "Failed" | "Unknown";
                 /** @description Current host, and the latest failovers and moves. */
                 placement?: {
                     /** @description Connected cluster that hosts the control plane. After a move, it differs from `spec.clusterRef.cluster`. */
@@ -4491,6 +4516,11 @@ export interface components {
                 requests?: Record<string, unknown>;
                 /** @description The latest restore from a snapshot. */
                 restore?: {
+                    /**
+                     * Format: date-time
+                     * @description Time that is restored, from the snapshot and the changes after it. Absent if the snapshot itself is restored.
+                     */
+                    at?: string;
                     /** @description Name of the tenant cluster that the snapshot was taken of, if this one is a clone of it. */
                     clonedFrom?: string;
                     /**
@@ -5684,6 +5714,11 @@ export interface components {
             /** @description When backups are taken, and which are kept. */
             spec?: {
                 /**
+                 * @description Number of hours within which a tenant cluster can be restored to any time, unless it has its own setting: up to
+                 *     168, or 0 for none. The default is 24.
+                 */
+                historyHours?: number;
+                /**
                  * @description Number of backups above which they are thinned out, from 3 to 1000. That never shortens the period. The default
                  *     is 100.
                  */
@@ -6736,6 +6771,56 @@ export interface components {
                 };
                 /** @description Size of the file in bytes. While it runs, the bytes that were written so far. */
                 bytes?: number;
+                /** @description Changes of the tenant cluster after the snapshot. Only one with the trigger `History` has them. */
+                changes?: {
+                    /**
+                     * Format: date-time
+                     * @description Time of the last change in the files.
+                     */
+                    changedAt?: string;
+                    /** @description Why no more changes can be added. Empty if they can. */
+                    endReason?: string;
+                    /** @description Files with the changes, oldest first. They are beside the file of the snapshot. */
+                    files?: {
+                        /** @description Path below the directory or the bucket's prefix. */
+                        path?: string;
+                        /** @description The file's key, encrypted with the installation's key and bound to the path, size and checksum. */
+                        sealedKey?: string;
+                        /** @description SHA-256 of the encrypted file, in hex. */
+                        sha256?: string;
+                        /** @description Size of the encrypted file. */
+                        sizeBytes?: number;
+                    }[];
+                    /** @description Times that can be restored, oldest first. The times of the changes between two intervals are not known. */
+                    intervals?: {
+                        /**
+                         * Format: date-time
+                         * @description Its first time.
+                         */
+                        from?: string;
+                        /**
+                         * Format: date-time
+                         * @description Its last time.
+                         */
+                        until?: string;
+                    }[];
+                    /** @description Why one of the files cannot be read. No time can be restored until it is back. */
+                    readError?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time that a restore is waiting for. The changes up to it are archived at once.
+                     */
+                    requestedUntil?: string;
+                    /**
+                     * Format: int64
+                     * @description Revision up to which all changes are in the snapshot or in the files.
+                     */
+                    revision?: number;
+                    /** @description Uptime of the installation at the last write, in seconds. The period of the history must pass in these too. */
+                    uptimeSeconds?: number;
+                    /** @description Why the last attempt to archive changes has failed. */
+                    writeError?: string;
+                };
                 /** @description DNS domain of the tenant cluster's Services, if it has private nodes. */
                 clusterDomain?: string;
                 /** @description True if the installation's default schedule took it. The default retention deletes no other snapshots. */
@@ -6812,7 +6897,7 @@ export interface components {
                  * @description Why it was taken.
                  * @enum {string}
                  */
-                trigger?: "Manual" | "Schedule" | "Restore";
+                trigger?: "Manual" | "Schedule" | "Restore" | "History";
                 /** @description Uptime of the installation when it was taken, in seconds. The period of retention must pass in these too. */
                 uptimeSeconds?: number;
             };
