@@ -11,6 +11,7 @@ use hanse_testkit::blocking::eventually;
 use hanse_testkit::tool;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::path::Path;
 
 /// The tenant cluster, through a region that survives.
 const THROUGH_EU: &str = "hanse_real_default_eu";
@@ -32,14 +33,26 @@ fn controller() -> Value {
         "--leader-elect-resource-name=controller",
         "--secure-port=0",
     ];
+    let mut mounts = vec![json!({ "name": "program", "mountPath": "/kube-scheduler", "readOnly": true })];
+    let mut volumes = vec![json!({ "name": "program", "hostPath": { "path": tool("kube-scheduler") } })];
+
+    // The program is linked dynamically, and the image has no C library.
+    for name in ["lib", "lib64"] {
+        let path = Path::new("/").join(name);
+        if path.exists() {
+            mounts.push(json!({ "name": name, "mountPath": path, "readOnly": true }));
+            volumes.push(json!({ "name": name, "hostPath": { "path": path } }));
+        }
+    }
+
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "controller" },
         "spec": {
             "containers": [{
                 "name": "controller", "image": "localhost/busybox:local", "command": command,
-                "volumeMounts": [{ "name": "program", "mountPath": "/kube-scheduler", "readOnly": true }],
+                "volumeMounts": mounts,
             }],
-            "volumes": [{ "name": "program", "hostPath": { "path": tool("kube-scheduler"), "type": "File" } }],
+            "volumes": volumes,
         },
     })
 }
