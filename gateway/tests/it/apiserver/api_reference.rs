@@ -56,7 +56,7 @@ fn field_tables_show_required_default_and_allowed_values() {
         "| `spec.members[].kind` | string | yes |",
         "| `spec.username` | string |  | `<name>` |",
         "| `spec.owner.user` | string |  | `<caller>` |",
-        "One of `Pending`, `Ready`, `Sleeping`, `Failed`.",
+        "One of `Pending`, `Ready`, `Sleeping`, `Failed`, `Unknown`.",
         "/virtualclusterinstances/{name}/kubeconfig` | VirtualClusterInstanceKubeConfig | `create` |",
         "| `spec.data.<key>` | string |",
     ] {
