@@ -1,4 +1,4 @@
-//! `hanse top`, its metrics and `hanse audit list --tenant`, with real servers and a real API server.
+//! `hanse top`, its metrics and `hanse audit list --tenant`, with a real server and a real API server.
 
 use super::metrics::{check_exposition, get};
 use anyhow::{Context as _, Result, ensure};
@@ -12,7 +12,7 @@ fn report(installation: &Installation, arguments: &str) -> Result<TopReport> {
 }
 
 #[test]
-fn load_is_summed_over_the_gateways_and_looking_wakes_nothing() -> Result<()> {
+fn load_is_counted_and_looking_wakes_nothing() -> Result<()> {
     let installation = Installation::shared("top")?;
     let context = installation.create_tenant("shop", "eu")?;
     let inside = |line: &str| installation.kubectl(&context, line);
@@ -20,9 +20,8 @@ fn load_is_summed_over_the_gateways_and_looking_wakes_nothing() -> Result<()> {
     inside("set resources deployment web --requests=cpu=250m")?;
 
     let before = report(&installation, "--project=top")?.total.requests;
-    for gateway in installation.gateways() {
-        let path = "/kubernetes/project/top/virtualcluster/shop/api/v1/pods";
-        inside(&format!("--server https://{gateway} get --raw {path}"))?;
+    for _ in 0..3 {
+        inside("get pods")?;
     }
 
     let shop = eventually("the workload and the requests", || {

@@ -140,6 +140,8 @@ async fn member_sees_only_own_tenants_summed_over_the_servers() {
     }
 
     fixture.add_viewer("bob").await;
+    let reader = json!({ "spec": { "access": [{ "verbs": ["get"], "users": ["bob"] }] } });
+    admin.merge(&demo(), &reader).await.ok();
     bob.wait_for_code(&format!("/top{DETAILS}"), 200).await;
     let report = top(&bob, "?minutes=60").await;
     assert_eq!((names(&report), report.total.requests), (vec!["demo"], 41));
@@ -149,7 +151,7 @@ async fn member_sees_only_own_tenants_summed_over_the_servers() {
     assert_eq!(Vec::from_iter(silent.map(|it| it.name.as_str())), ["ap-1"]);
     assert_eq!(report.gateways.len(), 3);
 
-    // A viewer may not connect, so the server reads nothing from inside for them.
+    // A reader may not connect, so the server reads nothing from inside for them.
     let workloads = top(&bob, DETAILS).await.workloads.unwrap();
     assert!(workloads.note.unwrap().contains("you may not connect"));
     assert_eq!(fixture.agent.count(), 1);

@@ -54,6 +54,8 @@ async fn only_a_reader_of_the_tenant_gets_its_own_outages() {
     let viewer = json!([{ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-viewer" }]);
     let membership = json!({ "spec": { "members": viewer } });
     admin.merge(&format!("{API}/projects/lab"), &membership).await.ok();
+    let reader = json!({ "spec": { "access": [{ "verbs": ["get"], "users": ["bob"] }] } });
+    admin.merge(&format!("{tenants}/shop"), &reader).await.ok();
     bob.wait_for_code(&path, 200).await;
 
     let report = bob.get(&path).await.ok();
