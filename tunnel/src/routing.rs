@@ -49,6 +49,7 @@ mod tests {
         let routes = Routes {
             primary: "eu".to_owned(),
             ready_standby: Some("us".to_owned()),
+            prefers_standby: false,
             second: Some("us".to_owned()),
         };
         for (silent, failed, expected) in [

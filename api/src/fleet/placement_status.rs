@@ -111,6 +111,8 @@ pub struct Routes {
     pub primary: String,
     /// The standby, if it is ready.
     pub ready_standby: Option<String>,
+    /// True if the primary reports that its control plane is failing, and the standby does not.
+    pub prefers_standby: bool,
     /// The standby, ready or not, or the leaving host. Its open requests and connections may continue.
     pub second: Option<String>,
 }
@@ -120,18 +122,21 @@ impl Routes {
     pub fn of(placement: &PlacementStatus) -> Self {
         let standby = placement.standby.as_ref();
         let leaving = Some(&placement.leaving_cluster).filter(|cluster| !cluster.is_empty());
+        let is_standby_sound = standby.is_some_and(|it| it.failing_since.is_none());
         Self {
             primary: placement.cluster.clone(),
             ready_standby: standby.filter(|it| it.ready).map(|it| it.cluster.clone()),
+            prefers_standby: placement.failing_since.is_some() && is_standby_sound,
             second: standby.map(|it| &it.cluster).or(leaving).cloned(),
         }
     }
 
-    /// Returns the host for a new request or connection: the primary, unless it is unavailable and a ready standby is
-    /// not. `is_unavailable` returns true for a host that is silent, or has just rejected this request.
+    /// Returns the host for a new request or connection: the primary, unless it is failing or unavailable and a ready
+    /// standby is not. `is_unavailable` returns true for a host that is silent, or has just rejected this request.
     pub fn choose(&self, is_unavailable: impl Fn(&str) -> bool) -> &str {
+        let avoids_primary = || self.prefers_standby || is_unavailable(&self.primary);
         match &self.ready_standby {
-            Some(standby) if is_unavailable(&self.primary) && !is_unavailable(standby) => standby,
+            Some(standby) if avoids_primary() && !is_unavailable(standby) => standby,
             Some(_) | None => &self.primary,
         }
     }
@@ -241,6 +246,35 @@ mod tests {
             let routes = Routes::of(&serde_json::from_value(placement).unwrap());
             assert_eq!(routes.choose(|host| unavailable.contains(host)), expected);
             assert!(routes.lists("us"));
+        }
+    }
+
+    #[test]
+    fn failing_primary_yields_to_a_standby_that_works() {
+        let since = Some(Timestamp::default());
+        for (ready, failing_since, unavailable, expected) in [
+            (true, None, "", "us"),
+            (true, None, "us", "eu"),
+            (true, since, "", "eu"),
+            (true, since, "eu", "us"),
+            (false, None, "", "eu"),
+        ] {
+            let standby = StandbyStatus {
+                cluster: "us".to_owned(),
+                ready,
+                failing_since,
+                ..StandbyStatus::default()
+            };
+            let placement = PlacementStatus {
+                cluster: "eu".to_owned(),
+                failing_since: since,
+                standby: Some(standby),
+                ..PlacementStatus::default()
+            };
+
+            let routes = Routes::of(&placement);
+            let chosen = routes.choose(|host| unavailable.contains(host));
+            assert_eq!(chosen, expected, "{placement:?}, unavailable: {unavailable}");
         }
     }
 

@@ -122,13 +122,15 @@ impl Hosts {
         self.read(tenant, |cache| {
             let store = &cache.host_of(tenant)?.object.spec;
             let instance = cache.tenants.object(cache.tenant_ref(tenant)?);
-            let shown = instance.and_then(|instance| Routes::of(&instance.status.placement).ready_standby);
+            let shown = instance.map(|instance| Routes::of(&instance.status.placement));
+            let shown = shown.unwrap_or_default();
 
             // The two kinds have separate watches, and only the store says who may write.
             let standby = store.epochs.standby().map(|standby| &standby.cluster);
             Some(Routes {
                 primary: store.cluster.clone(),
-                ready_standby: shown.filter(|cluster| Some(cluster) == standby),
+                ready_standby: shown.ready_standby.filter(|cluster| Some(cluster) == standby),
+                prefers_standby: shown.prefers_standby,
                 second: store.epochs.second().map(|second| second.cluster.clone()),
             })
         })

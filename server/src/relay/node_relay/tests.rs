@@ -69,6 +69,7 @@ impl Tenants for Placement {
         Some(Routes {
             primary: store.cluster.clone(),
             ready_standby: store.epochs.standby().map(|standby| standby.cluster.clone()),
+            prefers_standby: false,
             second: store.epochs.second().map(|second| second.cluster.clone()),
         })
     }
