@@ -11,7 +11,8 @@ use crate::logins::{CONFIG_ENV_VAR, Login};
 use crate::output::progress::Step;
 use crate::tenant::{self, Instance};
 use clap::Args;
-use hanse_api::fleet::Cluster;
+use hanse_api::fleet::{Cluster, Routes};
+use hanse_api::tenants::VirtualClusterInstance;
 use hanse_local::error::{Error, ErrorClass, Result};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -68,6 +69,9 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
             tenant::require_not_terminating(&vci)?;
             let message = vci.status.message.as_str();
             app.output.note(&format!("{name} is asleep: {message}"));
+        } else if let Some(standby) = serving_standby(&vci) {
+            let note = format!("the host of {name} is not ready; its standby on cluster {standby} answers");
+            app.output.note(&note);
         } else if tenant::phase(&vci) != "Ready" {
             let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
             instance.wait_ready(&mut step, args.timeout.timeout).await?;
@@ -235,4 +239,30 @@ pub(crate) async fn disconnect(app: &App, kubeconfig: Option<&Path>) -> Result<(
         Some(context) => app.output.note(&format!("switched back to context {context}")),
     }
     Ok(())
+}
+
+/// Returns the cluster of the standby, if it answers for a host that is not ready.
+fn serving_standby(vci: &VirtualClusterInstance) -> Option<String> {
+    let standby = Routes::of(&vci.status.placement).ready_standby;
+    standby.filter(|_| tenant::phase(vci) == "Pending")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::decoded;
+
+    #[test]
+    fn only_a_ready_standby_answers_for_a_pending_host() {
+        for (phase, is_ready, expected) in [
+            ("Pending", true, Some("us")),
+            ("Pending", false, None),
+            ("Ready", true, None),
+            ("Failed", true, None),
+        ] {
+            let placement = json!({ "cluster": "eu", "standby": { "cluster": "us", "ready": is_ready } });
+            let vci: VirtualClusterInstance = decoded(json!({ "status": { "phase": phase, "placement": placement } }));
+            assert_eq!(serving_standby(&vci).as_deref(), expected, "{phase}, ready: {is_ready}");
+        }
+    }
 }
