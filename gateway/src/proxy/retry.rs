@@ -44,9 +44,11 @@ pub(crate) fn may_repeat(failure: Failure, safe: bool, intact: bool) -> bool {
 /// can be sent again.
 pub(crate) fn decide(failure: Failure, safe: bool, intact: bool, attempts: u32, elapsed: Duration) -> RetryDecision {
     let within_budget = attempts < MAX_ATTEMPTS && elapsed < MAX_ELAPSED;
+    // A host whose API server hangs may take all of that time to reject the request, and the other one must be tried.
+    let within_handover = attempts == 1 || elapsed < MAX_HANDOVER;
     match failure {
         Failure::NotSent if within_budget && intact => RetryDecision::Retry,
-        Failure::HandingOver if elapsed < MAX_HANDOVER && intact => RetryDecision::Retry,
+        Failure::HandingOver if within_handover && intact => RetryDecision::Retry,
         Failure::NotSent | Failure::HandingOver => RetryDecision::Unavailable,
         Failure::MaybeSent if safe && intact && attempts < 2 => RetryDecision::Retry,
         Failure::MaybeSent => RetryDecision::OutcomeUnknown,
@@ -87,6 +89,7 @@ mod tests {
             (Failure::NotSent, false, true, 1, late, RetryDecision::Unavailable),
             (Failure::NotSent, true, false, 1, soon, RetryDecision::Unavailable),
             (Failure::HandingOver, false, true, 9, late, RetryDecision::Retry),
+            (Failure::HandingOver, false, true, 1, MAX_HANDOVER, RetryDecision::Retry),
             (Failure::HandingOver, false, false, 1, soon, RetryDecision::Unavailable),
             (
                 Failure::HandingOver,
