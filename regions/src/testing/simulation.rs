@@ -17,6 +17,7 @@ use hanse_api::meta::Object;
 use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::availability::{AvailabilityRecord, AvailabilityReport, IncidentLog};
+use hanse_base::BoxError;
 use hanse_base::clock::testing::ManualClock;
 use hanse_base::clock::{Clock, SharedClock};
 use hanse_base::rng::{SeededRng, SharedRng};
@@ -24,13 +25,14 @@ use hanse_base::shutdown::Phase;
 use hanse_base::supervisor::Supervisor;
 use hanse_controller::{Manager, ObjectRef, Regional, Scope};
 use hanse_crypto::seal::Sealer;
+use hanse_k8s::{ClusterApi, Recipient};
 use hanse_nodes::credentials::Issuer;
 use hanse_nodes::{NodesDeps, Secrets};
 use hanse_providers::Tofu;
 use hanse_state::objects::{ObjectKey, Objects, Op};
 use hanse_state::{Access, Store, pb};
 use hanse_tunnel::testing::LoopbackHub;
-use hanse_tunnel::{AgentEvents, Body, RequestHead, UpgradeOutcome, empty_body};
+use hanse_tunnel::{AgentEvents, AgentHub as _, Body, RequestHead, UpgradeOutcome, empty_body};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -70,6 +72,8 @@ pub(crate) enum AgentBehaviour {
     Failing,
     /// Reports that no API server answers its probes.
     Unhealthy,
+    /// Reports all tenants as ready, but answers no request.
+    Hangs,
     /// Never stops a tenant.
     NeverStops,
     /// Never finishes the requests of a tenant that leaves.
@@ -228,6 +232,10 @@ impl Agent {
 #[async_trait]
 impl AgentEvents for Agent {
     async fn request(&self, _server: &str, _head: RequestHead, _body: Body) -> http::Response<Body> {
+        let behaviour = *self.behaviour.lock();
+        if behaviour == AgentBehaviour::Hangs {
+            std::future::pending::<()>().await;
+        }
         http::Response::new(empty_body())
     }
 
@@ -244,6 +252,26 @@ impl AgentEvents for Agent {
         {
             *current = Some(new);
         }
+    }
+}
+
+/// The API servers behind the fake agents, which need no assertion.
+struct FakeClusters(Arc<LoopbackHub>);
+
+#[async_trait]
+impl ClusterApi for FakeClusters {
+    async fn send(&self, to: &Recipient, request: http::Request<Bytes>) -> Result<http::Response<Body>, BoxError> {
+        let head = RequestHead {
+            request_id: String::new(),
+            project: String::new(),
+            target: to.target.clone(),
+            assertion: Vec::new(),
+            method: request.method().clone(),
+            path_and_query: request.uri().to_string().parse()?,
+            headers: http::HeaderMap::new(),
+            upgrade: false,
+        };
+        Ok(self.0.request(&to.cluster, head, empty_body()).await?)
     }
 }
 
@@ -438,7 +466,7 @@ impl Simulation {
             inspector: hanse_nodes::Inspector {
                 objects: objects.clone(),
                 tenants: Arc::clone(&key_spaces),
-                clusters: None,
+                clusters: Some(Arc::new(FakeClusters(Arc::clone(hub)))),
                 clock: Arc::clone(&self.shared),
             },
             nodes: hanse_nodes::Nodes::register(&mut manager, nodes_deps, objects.clone(), Arc::clone(&self.shared)),

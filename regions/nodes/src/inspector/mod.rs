@@ -3,6 +3,7 @@
 //! Workloads come from the tenant's key space, which is exact even if its host is unreachable. Those of a space, and of
 //! a vCluster that keeps its state in its host, come from their API server. Neither counts as activity.
 
+mod probe;
 mod removed_apis;
 mod webhooks;
 
@@ -25,7 +26,7 @@ use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{InstanceKind, VirtualClusterInstance, space};
 use hanse_base::BoxError;
 use hanse_base::clock::{SharedClock, timeout};
-use hanse_k8s::{Recipient, Selection, TunnelClusterApi};
+use hanse_k8s::{ClusterApi, Recipient, Selection};
 use hanse_state::objects::{ObjectError, Objects};
 use hanse_state::{Access, KeySpaces, keys, pb};
 use hanse_tunnel::Target;
@@ -136,8 +137,8 @@ pub struct Inspector {
     pub objects: Objects,
     /// Key spaces of the tenants.
     pub tenants: Arc<dyn KeySpaces>,
-    /// The API servers behind the agents. Simulations have none.
-    pub clusters: Option<Arc<TunnelClusterApi>>,
+    /// The API servers behind the agents. Some tests have none.
+    pub clusters: Option<Arc<dyn ClusterApi>>,
     /// Source of time.
     pub clock: SharedClock,
 }

@@ -97,6 +97,8 @@ pub struct Step {
     event: Option<Notice>,
     /// Set if the step may be taken only while the tenant has nothing to lose.
     guard: Option<guard::Guard>,
+    /// Set if the new host must answer a request first. It is the step to take if that host does not.
+    if_unanswered: Option<Box<Self>>,
 }
 
 /// A write of the `TenantStore`. Each variant has the revision that the plan is based on.
@@ -204,6 +206,7 @@ impl Reconciler for Failover {
         let Some(step) = guard::choose(&self.inspector, ctx, step).await? else {
             return Ok(StepOutcome::Converged);
         };
+        let step = probe_new_host(&self.inspector, step).await;
 
         let key = step.key.key(VIRTUAL_CLUSTER_INSTANCES);
         let tenant = &step.tenant;
@@ -238,6 +241,22 @@ impl Reconciler for Failover {
             self.durations.observe(before, &tenant.status, ctx.clock.wall());
         }
         Ok(outcome)
+    }
+}
+
+/// Returns `step`, or its alternative if the new host has to answer a request and does not.
+async fn probe_new_host<'a>(inspector: &Inspector, step: &'a Step) -> &'a Step {
+    let Some(alternative) = step.if_unanswered.as_deref() else {
+        return step;
+    };
+
+    let host = step.tenant.status.placement.cluster.as_str();
+    match Box::pin(inspector.probe(&step.tenant, host)).await {
+        Ok(()) => step,
+        Err(error) => {
+            tracing::warn!(key = %step.key, host, %error, "a standby that is reported as ready does not answer");
+            alternative
+        }
     }
 }
 
@@ -320,6 +339,7 @@ fn unchanged(subject: &Subject<'_>) -> Step {
         target: None,
         event: None,
         guard: None,
+        if_unanswered: None,
     }
 }
 
@@ -471,6 +491,13 @@ fn plan_promotion(
         store.promote_standby(now);
     });
     let description = record_move(cache, subject, &mut step, change, now);
+
+    // The standby's report may be older than a failure. A host that serves is given up only for a fresh answer.
+    if reason != HostChangeReason::Failover && subject.is_serving(cache) {
+        let problem = format!("the standby on cluster {to} did not answer a request");
+        let (_message, failure) = second_host::failure(cache, subject, standby, &problem, now);
+        step.if_unanswered = Some(Box::new(failure));
+    }
     Plan::one(description, step)
 }
 

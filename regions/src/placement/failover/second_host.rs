@@ -276,7 +276,7 @@ fn plan_dismissal(
     Plan::one(message, step)
 }
 
-/// Plans to dismiss a standby that does not run, and to avoid its host. That also ends a request to move there.
+/// Plans the failure of a standby that is not ready or not up to date by its deadline.
 fn plan_failure(cache: &ManagementCache, subject: &Subject<'_>, standby: &SecondHost, now: Timestamp) -> Plan<Step> {
     let cluster = &standby.cluster;
     let report = cache.report_of(subject.spec(), cluster);
@@ -287,6 +287,20 @@ fn plan_failure(cache: &ManagementCache, subject: &Subject<'_>, standby: &Second
         (None, None) => format!("the standby on cluster {cluster} did not apply new settings or keys in time"),
     };
 
+    let (message, step) = failure(cache, subject, standby, &problem, now);
+    Plan::one(message, step)
+}
+
+/// Returns the message and the step that dismiss a standby for `problem`, and avoid its host. That also ends a request
+/// to move there.
+pub(super) fn failure(
+    cache: &ManagementCache,
+    subject: &Subject<'_>,
+    standby: &SecondHost,
+    problem: &str,
+    now: Timestamp,
+) -> (String, Step) {
+    let cluster = &standby.cluster;
     let mut step = dismissal(cache, subject, now);
     let generation = step.tenant.metadata.generation;
     let status = &mut step.tenant.status;
@@ -295,7 +309,7 @@ fn plan_failure(cache: &ManagementCache, subject: &Subject<'_>, standby: &Second
     failures.push(StandbyFailure {
         cluster: cluster.clone(),
         time: now,
-        message: problem.clone(),
+        message: problem.to_owned(),
     });
     let excess = failures.len().saturating_sub(MAX_STANDBY_FAILURES);
     failures.drain(..excess);
@@ -313,5 +327,5 @@ fn plan_failure(cache: &ManagementCache, subject: &Subject<'_>, standby: &Second
             .set(Condition::no(RELOCATED, MOVE_REJECTED, remedy), generation, now);
     }
     step.event = Some(Notice::warning(STANDBY_FAILED, &message));
-    Plan::one(message, step)
+    (message, step)
 }

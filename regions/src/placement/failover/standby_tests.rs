@@ -252,6 +252,19 @@ async fn failed_probes_neither_end_the_route_to_a_standby_nor_turn_a_move_into_a
 }
 
 #[tokio::test]
+async fn move_is_rejected_if_a_standby_that_is_reported_as_ready_does_not_answer() {
+    let sim = with_standby("us").await;
+    set_agents(&sim, &["ap"], AgentBehaviour::Hangs);
+    request_move(&sim, "ap").await;
+    advance(&sim, 5).await;
+    assert_eq!(hosts(&sim).await, "us 1 Primary, ap 2 Standby");
+
+    advance(&sim, 20).await;
+    assert_eq!(hosts(&sim).await, "us 1 Primary, eu 3 Standby");
+    assert_eq!(refusal_reason(&sim).await, "MoveRejected");
+}
+
+#[tokio::test]
 async fn request_for_the_current_host_aborts_a_move() {
     let (sim, _) = tenant_in("us").await;
     set_agents(&sim, &["eu"], AgentBehaviour::Slow);
