@@ -57,8 +57,10 @@ pub(crate) struct MoveArgs {
 enum MoveState {
     /// The move is in progress, and waits for this.
     Waiting(String),
-    /// The control plane is ready on the new host.
+    /// The control plane has started on the new host.
     Ready,
+    /// The standby on the new host has taken over, and that host reports it as ready.
+    Promoted,
     /// The tenant cluster is asleep, and starts on the new host when it wakes.
     Reassigned,
     /// The move has ended without success, for this reason.
@@ -166,13 +168,18 @@ async fn wait(
         state => Ok(Progress::Done(state)),
     });
 
-    if moved.await? == MoveState::Reassigned {
+    let state = moved.await?;
+    if state == MoveState::Reassigned {
         step.done(&format!("asleep; it starts on {to} when it wakes"));
-    } else {
+        return Ok(());
+    }
+
+    // After a promotion, `/readyz` proves nothing: a new standby may answer it, and it may fail while requests work.
+    if state != MoveState::Promoted {
         let remaining = timeout.saturating_sub(step.elapsed());
         instance.wait_ready(&mut step, remaining).await?;
-        step.done(&format!("ready on {to}"));
     }
+    step.done(&format!("ready on {to}"));
     Ok(())
 }
 
@@ -196,8 +203,10 @@ fn progress(vci: &VirtualClusterInstance, to: &str, epoch: u64) -> MoveState {
             "serving from {to}; finishing the last requests on {}",
             change.from
         )),
-        Some(change) if change.ready_at.is_some() => MoveState::Ready,
+        Some(change) if change.promoted && tenant::phase(vci) == "Ready" => MoveState::Promoted,
         Some(_) if tenant::phase(vci) == "Failed" => MoveState::Failed(tenant::waiting_for(vci)),
+        Some(change) if change.promoted => MoveState::Waiting(tenant::waiting_for(vci)),
+        Some(change) if change.ready_at.is_some() => MoveState::Ready,
         Some(_) => MoveState::Waiting(format!("starting on {to}")),
         None if placement.requested_cluster == to => MoveState::Waiting(preparation(placement, to)),
         None => {
@@ -369,11 +378,15 @@ mod tests {
                 json!({"leavingCluster": "eu", "history": promoted}),
                 waiting("serving from us; finishing the last requests on eu"),
             ),
-            (json!({"history": promoted}), MoveState::Ready),
+            (json!({"history": promoted}), MoveState::Promoted),
         ] {
-            let vci = decoded(json!({"status": {"placement": placement}}));
+            let vci = decoded(json!({"status": {"phase": "Ready", "placement": placement}}));
             assert_eq!(progress(&vci, "us", 2), expected, "{placement}");
         }
+
+        let placement = json!({"history": promoted, "standby": {"cluster": "eu", "ready": true}});
+        let vci = decoded(json!({"status": {"phase": "Pending", "message": "it hangs", "placement": placement}}));
+        assert_eq!(progress(&vci, "us", 2), waiting("it hangs"));
     }
 
     #[test]
