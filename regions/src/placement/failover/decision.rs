@@ -103,6 +103,11 @@ impl<'a> Subject<'a> {
         self.status().online && !is_stopped(self.status())
     }
 
+    fn is_reported_ready(&self, cache: &ManagementCache, cluster: &str) -> bool {
+        let report = cache.report_of(self.spec(), cluster);
+        report.is_some_and(|report| report.state == TenantState::Ready)
+    }
+
     /// Returns how the tenant cluster gets to the cluster `to` for `reason`.
     pub(super) fn method(&self, cache: &ManagementCache, to: &str, reason: HostChangeReason, now: Timestamp) -> Method {
         let status = self.status();
@@ -111,8 +116,7 @@ impl<'a> Subject<'a> {
         }
 
         let has_standby = self.spec().epochs.standby().is_some_and(|it| it.cluster == to);
-        let report = cache.report_of(self.spec(), to);
-        if has_standby && report.is_some_and(|report| report.state == TenantState::Ready) {
+        if has_standby && self.is_reported_ready(cache, to) {
             // The host begins to reject requests at once, so gateways must already know the other route.
             let is_known = status.placement.standby.as_ref().is_some_and(|it| it.ready);
             if is_known || !self.is_serving(cache) {
@@ -120,10 +124,14 @@ impl<'a> Subject<'a> {
             }
         }
 
+        // Just after a promotion, the status still describes the previous host.
+        let is_connected = cache.session_state(self.host()).connected;
+        let is_ready = self.is_ready() || (is_connected && self.is_reported_ready(cache, self.host()));
+
         // A short silence of the host does not waste a standby that is starting.
-        let is_reachable = cache.session_state(self.host()).connected || has_standby;
+        let is_reachable = is_connected || has_standby;
         let may_recover = end_of_probe_grace(status).is_some_and(|end| now < end);
-        let can_wait = is_reachable && (self.is_ready() || may_recover);
+        let can_wait = is_reachable && (is_ready || may_recover);
         // A member can make standbys fail, and must not evade the residency in that way.
         let is_forced = self.is_misplaced(cache) && self.failed_standbys(now).next().is_some();
         if can_wait && !is_forced && reason != HostChangeReason::Failover {
@@ -321,6 +329,17 @@ pub(super) fn decide(
         Err(message) if reason == HostChangeReason::Drain => return blocked("DrainBlocked", message),
         Err(message) => return blocked("FailoverBlocked", message),
     };
+
+    // A move to a third host would stop the only API server that answers. It continues from the standby instead.
+    if !subject.is_serving(cache)
+        && let Some(standby) = subject.fitting_standby(&candidates)
+        && subject.method(cache, standby, HostChangeReason::Failover, now) == Method::Promote
+    {
+        return Decision::Move {
+            to: standby.to_owned(),
+            reason: HostChangeReason::Failover,
+        };
+    }
 
     // The tenants of a lost host are down already, so they start as new or woken ones do.
     let is_lost = reason == HostChangeReason::Failover && !cache.session_state(subject.host()).connected;

@@ -407,7 +407,13 @@ fn host_change(
 ) -> HostChange {
     let status = subject.status();
     let from = subject.host();
-    let failure = subject.failure(cache, now);
+
+    // A failover that precedes a requested move does not wait until the failure is due.
+    let failure = if reason == HostChangeReason::Failover && cache.session_state(from).connected {
+        status.conditions.unmet(READY).map(|ready| ready.message.as_str())
+    } else {
+        subject.failure(cache, now)
+    };
     let failing_since = failure.and(status.placement.failing_since);
 
     // The time that a tenant cluster has slept on a lost host is not downtime.
@@ -461,7 +467,9 @@ fn record_move(
 
     status.placement.displaced_from = failback::displaced_from(cache, subject, &change);
     status.placement.failing_since = None;
-    status.placement.end_request();
+    if status.placement.requested_cluster == *to {
+        status.placement.end_request();
+    }
     set_host(cache, status, to, change.epoch);
     record(&mut status.placement.history, change);
 

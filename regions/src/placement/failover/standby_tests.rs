@@ -265,6 +265,25 @@ async fn move_is_rejected_if_a_standby_that_is_reported_as_ready_does_not_answer
 }
 
 #[tokio::test]
+async fn move_from_a_lost_host_to_a_third_one_promotes_the_standby_first() {
+    let mut sim = with_standby("us").await;
+    sim.disable_failover().await;
+    sim.cluster_offline("us");
+    advance(&sim, 30).await;
+
+    set_agents(&sim, &["eu"], AgentBehaviour::Slow);
+    request_move(&sim, "eu").await;
+    advance(&sim, 5).await;
+    assert_eq!(hosts(&sim).await, "ap 2 Primary, eu 3 Standby");
+    assert_eq!(status(&sim).await.phase, Phase::Ready);
+
+    set_agents(&sim, &["eu"], AgentBehaviour::Normal);
+    advance(&sim, 10).await;
+    assert_eq!(hosts(&sim).await, "eu 3 Primary, ap 4 Standby");
+    assert_eq!(status(&sim).await.placement.requested_cluster, "");
+}
+
+#[tokio::test]
 async fn request_for_the_current_host_aborts_a_move() {
     let (sim, _) = tenant_in("us").await;
     set_agents(&sim, &["eu"], AgentBehaviour::Slow);
