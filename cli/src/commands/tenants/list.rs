@@ -406,7 +406,7 @@ fn host_changes(history: &[HostChange], now: Timestamp) -> Table {
     for change in history {
         let downtime = match change.ready_at.zip(change.lost_at.or(change.moved_at)) {
             _ if change.promoted && change.lost_at.is_none() => "none".to_owned(),
-            Some((end, start)) if change.promoted => format!("{} (standby)", age(end.since(start))),
+            Some((end, start)) if change.promoted => format!("{} (controllers)", age(end.since(start))),
             Some((end, start)) => age(end.since(start)),
             None if change.asleep => "asleep".to_owned(),
             None => String::new(),
@@ -487,7 +487,7 @@ mod tests {
 
         let now = Timestamp::from_millis(1_700_000_060_000);
         let text = describe(&decoded(vci), None, false, now, Painter::new(false));
-        for expected in ["Standby:     ap (ready)\n", "40s   none", "30s   10s (standby)"] {
+        for expected in ["Standby:     ap (ready)\n", "40s   none", "30s   10s (controllers)"] {
             assert!(text.contains(expected), "{text}");
         }
     }
