@@ -91,6 +91,7 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
         write(instance, args, code, args.dry_run)
     };
     if confirm.send(app, instance.kind, name, request).await?.is_none() {
+        wait_for_standby(app, instance, args).await?;
         return app.output.line(&format!("{name} unchanged"));
     }
     if args.dry_run {
@@ -111,17 +112,25 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
         step.done("template applied");
     }
 
-    if !args.no_wait && args.standby.is_requested() {
-        let mut step = Step::start(app.output, &app.clock, &format!("standby of {name}"));
-        let warning = standby::wait(instance, &mut step, args.timeout.timeout).await?;
-        step.done("");
-        if let Some(warning) = warning {
-            app.output.note(&warning);
-        }
-    }
+    wait_for_standby(app, instance, args).await?;
 
     app.output.line(&format!("{} updated", args.name))?;
     crate::commands::services::snapshot::warn_of_missing_secret(app, &args.project.project, &args.name).await
+}
+
+/// Waits for the standby if the command asks for one, even if an earlier command has already done so.
+async fn wait_for_standby(app: &App, instance: Instance<'_>, args: &UpdateArgs) -> Result<()> {
+    if args.no_wait || args.dry_run || !args.standby.is_requested() {
+        return Ok(());
+    }
+
+    let mut step = Step::start(app.output, &app.clock, &format!("standby of {}", args.name));
+    let warning = standby::wait(instance, &mut step, args.timeout.timeout).await?;
+    step.done("");
+    if let Some(warning) = warning {
+        app.output.note(&warning);
+    }
+    Ok(())
 }
 
 /// Writes the change. Returns the confirmation `code` that was accepted, or `None` if there is no change.
