@@ -34,7 +34,7 @@ impl<'a> HostState<'a> {
         }
         (!self.online).then(|| {
             let message = format!(
-                "the agent of cluster {cluster} is not connected, so its tenant clusters are unreachable; start the \
+                "the agent of cluster {cluster} is not connected, so the control plane there is unreachable; start the \
                  agent or restore its network, or run `hanse region replace REGION` if its machine is gone"
             );
             ("AgentOffline", message)
