@@ -111,7 +111,8 @@ impl TopQuery {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TopReport {
-    /// Start of the period that `total`, `tenants` and `callers` cover.
+    /// Start of the period that `total`, `tenants` and `callers` cover. It is no earlier than the start of the first
+    /// server among those that responded.
     pub start: Timestamp,
     /// Time of the report, at which that period ends.
     pub end: Timestamp,

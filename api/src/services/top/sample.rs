@@ -80,9 +80,14 @@ pub fn summarize(
     samples: &Samples,
     now: Timestamp,
 ) -> TopReport {
-    let start = start_of(first_minute(query, now));
-    let period = now.since(start);
     let responses = Vec::from_iter(samples.values().flatten());
+
+    // Time in which no server counted would lower the rates. Another server's clock may be ahead of `now`.
+    let earliest = responses.iter().map(|sample| sample.counting_since).min();
+    let counting_since = earliest.unwrap_or_default().min(now);
+    let start = start_of(first_minute(query, now)).max(counting_since);
+    let period = now.since(start);
+
     let callers = callers(&tenants, &responses, period);
 
     let mut total = Counts::default();
@@ -106,7 +111,7 @@ pub fn summarize(
         end: now,
         gateways: samples.iter().map(coverage).collect(),
         total: total.load(period),
-        series: series(&responses, now),
+        series: series(&responses, counting_since, now),
         tenant_count,
         tenants,
         callers,
@@ -123,11 +128,12 @@ fn sum<'a>(parts: impl Iterator<Item = &'a Counts>) -> Counts {
     total
 }
 
-fn series(samples: &[&Sample], now: Timestamp) -> Vec<LoadPoint> {
+fn series(samples: &[&Sample], counting_since: Timestamp, now: Timestamp) -> Vec<LoadPoint> {
     let point = |minute: i64| {
         let time = start_of(minute);
         let counts = sum(samples.iter().filter_map(|sample| sample.minutes.get(&minute)));
-        let load = counts.load(now.since(time).min(Duration::from_mins(1)));
+        let end = start_of(minute + 1).min(now);
+        let load = counts.load(end.since(time.max(counting_since)));
         LoadPoint { time, load }
     };
 

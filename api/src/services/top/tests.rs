@@ -120,7 +120,7 @@ fn report_sums_the_gateways_and_names_the_silent_one() {
             },
         };
         Sample {
-            counting_since: NOW,
+            counting_since: Timestamp::default(),
             minutes: BTreeMap::from([(940, requests(60, 1)), (1000, requests(all, 1))]),
             tenants: BTreeMap::from(["shop", "other"].map(|uid| (uid.to_owned(), requests(all, 1)))),
             callers: vec![caller("shop"), caller("other")],
@@ -150,6 +150,37 @@ fn report_sums_the_gateways_and_names_the_silent_one() {
 
     let responded = Vec::from_iter(report.gateways.iter().map(|it| it.counting_since.is_some()));
     assert_eq!(responded, [false, true, true]);
+}
+
+#[test]
+fn period_begins_no_earlier_than_the_first_server_counts() {
+    let sample = |age_seconds: i64| Sample {
+        counting_since: Timestamp::from_millis(NOW.as_millis() - age_seconds * 1000),
+        minutes: BTreeMap::from([(1000, requests(90, 1))]),
+        tenants: BTreeMap::from([("shop".to_owned(), requests(90, 1))]),
+        callers: Vec::new(),
+    };
+
+    for (minutes, eu_age, us_age, seconds, rate, last_rate) in [
+        ("1", 12, 10, 12, 15.0, 15.0),
+        ("60", 10, 12, 12, 15.0, 15.0),
+        ("60", 180, 10, 180, 1.0, 6.0),
+        ("1", 180, 10, 90, 2.0, 6.0),
+        ("1", -5, -5, 0, 180.0, 180.0),
+    ] {
+        let samples = Samples::from([
+            ("ap-1".to_owned(), None),
+            ("eu-1".to_owned(), Some(sample(eu_age))),
+            ("us-1".to_owned(), Some(sample(us_age))),
+        ]);
+        let query = query(&[("minutes", minutes)]).unwrap();
+        let report = summarize(&query, tenants(&["shop"]), &samples, NOW);
+
+        assert!(report.start <= report.end);
+        assert_eq!(report.end.since(report.start), Duration::from_secs(seconds));
+        assert_eq!(report.total.requests_per_second, rate);
+        assert_eq!(report.series[60].load.requests_per_second, last_rate);
+    }
 }
 
 #[test]
