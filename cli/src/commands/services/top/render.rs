@@ -5,21 +5,30 @@ use crate::output::table::{Table, sanitize};
 use hanse_api::quantity::format_bytes;
 use hanse_api::services::top::{Caller, Load, Resources, StoreLoad, TenantLoad, TopReport, Workload, Workloads};
 use hanse_api::tenants::store_usage::ShareUsage;
+use std::time::Duration;
 
-/// Returns a warning for each server whose requests the report lacks.
+/// Time after the start of the period within which a server may start without a warning. The servers of a new
+/// installation do not start at the same instant.
+const START_TOLERANCE: Duration = Duration::from_secs(30);
+
+/// Returns a warning for each server that did not respond, and one for all servers that started late in the period.
 pub(super) fn gaps(report: &TopReport) -> Vec<String> {
     let mut gaps = Vec::new();
+    let mut late = Vec::new();
     for gateway in &report.gateways {
         let name = sanitize(gateway.name.clone());
         match gateway.counting_since {
             None => gaps.push(format!("server {name} did not respond, so its requests are missing")),
-            Some(since) if since > report.start => {
-                gaps.push(format!(
-                    "server {name} started at {since}, so its earlier requests are missing"
-                ));
-            }
+            Some(since) if since.since(report.start) > START_TOLERANCE => late.push(format!("{name} at {since}")),
             Some(_) => {}
         }
+    }
+
+    if !late.is_empty() {
+        let servers = late.join(", ");
+        gaps.push(format!(
+            "earlier requests are missing for servers that started during the period: {servers}"
+        ));
     }
     gaps
 }
@@ -277,7 +286,9 @@ mod tests {
             "gateways": [
                 { "name": "ap-1" },
                 { "name": "eu-1", "countingSince": "2027-01-01T09:00:00Z" },
+                { "name": "eu-2", "countingSince": "2027-01-01T10:00:30Z" },
                 { "name": "us-1", "countingSince": "2027-01-01T10:01:00Z" },
+                { "name": "us-2", "countingSince": "2027-01-01T10:00:31Z" },
             ],
             "total": load, "tenantCount": 3,
             "tenants": [{ "project": "a", "name": "shop", "load": load, "size": { "bytes": 1024, "maxBytes": 4096 } }],
@@ -291,9 +302,23 @@ mod tests {
     fn silent_and_restarted_servers_are_named() {
         let expected = [
             "server ap-1 did not respond, so its requests are missing",
-            "server us-1 started at 2027-01-01T10:01:00Z, so its earlier requests are missing",
+            "earlier requests are missing for servers that started during the period: us-1 at 2027-01-01T10:01:00Z, \
+             us-2 at 2027-01-01T10:00:31Z",
         ];
         assert_eq!(gaps(&report()), expected);
+    }
+
+    #[test]
+    fn servers_that_started_together_cause_no_warning() {
+        let report = json!({
+            "start": "2027-01-01T10:00:00Z", "end": "2027-01-01T10:00:12Z",
+            "gateways": [
+                { "name": "eu-1", "countingSince": "2027-01-01T10:00:00Z" },
+                { "name": "us-1", "countingSince": "2027-01-01T10:00:02Z" },
+            ],
+        });
+        let report: TopReport = serde_json::from_value(report).unwrap();
+        assert_eq!(gaps(&report), Vec::<String>::new());
     }
 
     #[test]
