@@ -83,7 +83,7 @@ pub fn runtime_problem(
         )),
         (None, Runtime::Helm) if rules.standby => Some((
             "its helm runtime cannot have a standby",
-            "enable private nodes, or set spec.standby to false",
+            "enable private nodes, or turn the standby off with `--standby=false` (spec.standby: false)",
         )),
         (None, Runtime::Helm) => {
             let has_quota =

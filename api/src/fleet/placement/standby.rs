@@ -3,6 +3,9 @@
 use super::{Candidate, PlacementError, PlacementRequest, Rules, choose};
 use crate::fleet::intent::Runtime;
 
+/// The remedy that works for every standby that cannot be placed.
+const TURN_OFF: &str = "turn the standby off with `--standby=false` (spec.standby: false)";
+
 /// The host that runs the controllers of a tenant cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct PrimaryHost<'a> {
@@ -28,9 +31,10 @@ pub fn choose_standby(
     candidates: &[Candidate],
 ) -> Result<Candidate, PlacementError> {
     if primary.runtime == Runtime::Helm {
-        let message = "a vCluster cannot have a standby, because its pods belong to its host; set spec.standby to \
-                       false, or create a tenant cluster with private nodes";
-        return Err(PlacementError(message.to_owned()));
+        return Err(PlacementError(format!(
+            "a vCluster cannot have a standby, because its pods belong to its host; create a tenant cluster with \
+             private nodes, or {TURN_OFF}"
+        )));
     }
 
     let has_one_region = rules.allowed_regions.as_ref().is_some_and(|regions| regions.len() == 1);
@@ -46,16 +50,29 @@ pub fn choose_standby(
         format!("a standby needs a connected cluster outside region {}", primary.region)
     };
     if others.is_empty() {
-        let message = format!("{needed}, and there is none; connect one, or set spec.standby to false");
+        let message = format!("{needed}, and there is none; connect one, or {TURN_OFF}");
         return Err(PlacementError(message));
     }
 
     match choose(&PlacementRequest::default(), &others) {
         Ok(best) => Ok(best.clone()),
-        Err(error) => Err(PlacementError(format!(
-            "{needed}, and {error}; make one fit, or set spec.standby to false"
-        ))),
+        Err(error) => {
+            let remedy = remedy_for(&others);
+            Err(PlacementError(format!(
+                "{needed}, and {error}; {remedy}, or {TURN_OFF}"
+            )))
+        }
     }
+}
+
+/// Returns the remedy for the first of `rejected` that is allowed, or else the ways to get an allowed host.
+fn remedy_for(rejected: &[Candidate]) -> String {
+    for host in rejected.iter().filter(|host| host.allowed && host.region_allowed) {
+        if let Some((_, remedy)) = host.problem() {
+            return format!("for {}, {remedy}", host.cluster);
+        }
+    }
+    "connect a cluster that is allowed, or allow one of these in the placement policy and the project".to_owned()
 }
 
 /// Checks that a standby is possible, for admission. The arguments are those of [`choose_standby`]. A host that is
@@ -92,6 +109,9 @@ mod tests {
             ("eu eu-b us", Some("eu"), "on eu-b"),
             ("eu", Some("eu"), "second connected cluster in region eu"),
             ("eu us", Some("eu"), "us: its region is not allowed"),
+            ("eu us", Some("eu"), "; connect a cluster that is allowed"),
+            ("eu us", Some("eu"), "`--standby=false`"),
+            ("eu", None, "`--standby=false`"),
         ] {
             let rules = Rules {
                 allowed_regions: allowed.map(|region| vec![region.to_owned()]),
@@ -120,7 +140,11 @@ mod tests {
         assert_eq!(check_standby(PRIMARY, &rules, &offline), Ok(()));
 
         let full = check_standby(PRIMARY, &rules, &[candidate("us", 100)]);
-        assert!(full.unwrap_err().0.contains("us: it is full"));
+        assert!(
+            full.unwrap_err()
+                .0
+                .contains("us: it is full; for us, raise its tenant limit")
+        );
 
         let vcluster = PrimaryHost {
             runtime: Runtime::Helm,
