@@ -41,7 +41,8 @@ pub fn choose_standby(
     let mut others = candidates.to_vec();
     others.retain(|other| other.cluster != primary.cluster && (has_one_region || other.region != primary.region));
 
-    let needed = if has_one_region {
+    // A new policy moves no running tenant cluster, so the host may be outside the only allowed region.
+    let needed = if has_one_region && rules.allows_region(primary.region) {
         format!(
             "a standby needs a second connected cluster in region {}",
             primary.region
@@ -112,6 +113,8 @@ mod tests {
             ("eu us", Some("eu"), "; connect a cluster that is allowed"),
             ("eu us", Some("eu"), "`--standby=false`"),
             ("eu", None, "`--standby=false`"),
+            ("eu us", Some("us"), "on us"),
+            ("eu ap", Some("us"), "a connected cluster outside region eu"),
         ] {
             let rules = Rules {
                 allowed_regions: allowed.map(|region| vec![region.to_owned()]),
