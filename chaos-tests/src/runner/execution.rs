@@ -215,6 +215,11 @@ impl<'a> Execution<'a> {
         if self.expect(&format!("serving after round {number}"), serving).is_none() {
             return;
         }
+
+        // With a standby, the API serves long before the controllers do.
+        let working = self.workloads.wait_for_controllers(LIVENESS_TIMEOUT).await;
+        self.expect(&format!("controllers after round {number}"), working);
+
         let access = self.lab.access();
         let listed = eventually_within("the list of tenants", LIVENESS_TIMEOUT, || tenants::list(&access)).await;
         for tenant in self

@@ -58,6 +58,15 @@ pub(super) async fn run(context: Arc<Context>) {
     }
 }
 
+/// Returns true if the controller has written after `since`.
+pub(super) fn have_worked(context: &Context, since: Duration) -> bool {
+    context.recorder.with(|history| {
+        let mut samples = history.requests.iter().rev().map(|request| &request.sample);
+        let latest = samples.find(|sample| sample.workload == CONTROLLERS);
+        latest.is_some_and(|sample| sample.start >= since)
+    })
+}
+
 /// Returns a change that raises the generation. The controller copies it to the ReplicaSet.
 fn change(number: u64) -> Call {
     let patch = json!({ "metadata": { "annotations": { "number": number.to_string() } } });

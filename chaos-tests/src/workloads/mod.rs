@@ -292,6 +292,24 @@ impl Workloads {
         .await
     }
 
+    /// Waits until the controllers of the main tenant cluster, if there is one, act on a change.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if that takes longer than `timeout`.
+    pub(crate) async fn wait_for_controllers(&self, timeout: Duration) -> Result<()> {
+        if self.context.tenant.is_empty() {
+            return Ok(());
+        }
+
+        let since = self.context.recorder.now();
+        eventually_within("the tenant's controllers", timeout, async || {
+            ensure!(controllers::have_worked(&self.context, since), "they have not acted");
+            Ok(())
+        })
+        .await
+    }
+
     pub(crate) async fn stop_clients(&mut self) -> Result<()> {
         self.context.stop.send_replace(true);
         while let Some(ended) = self.clients.join_next().await {
