@@ -33,7 +33,14 @@ pub(super) fn check(history: &History, observations: &Observations) -> Option<(C
     for skew in observations.events.iter().filter(|event| event.kind == "clock-skew") {
         ignored.push(skew.start.saturating_sub(SKEW_MARGIN)..skew.end + SKEW_MARGIN);
     }
-    Some(compare(&seen, recorded, &ignored))
+    let (mut result, measurement) = compare(&seen, recorded, &ignored);
+
+    // The time between the outages is evidence too, because it could have had a false one.
+    let run = observations.start..observations.end;
+    if overlap(&run, &ignored) < length(&run) {
+        result.checked += 1;
+    }
+    Some((result, measurement))
 }
 
 /// Returns the periods of `run` in which no request was served.
