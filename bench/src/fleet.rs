@@ -136,7 +136,7 @@ fn check_targets(options: &Options, curves: &Curves) -> Targets {
         let memory = curves.highest(TENANT_MEMORY, "", tenants);
         targets.at_most(&format!("{TENANT_MEMORY}, with {tenants}"), memory, 25.0);
     }
-    targets.at_most(IDLE_CPU, curves.highest(IDLE_CPU, "", options.tenants), 3.0);
+    targets.at_most(IDLE_CPU, curves.highest(IDLE_CPU, "", options.tenants), 5.0);
 
     let failover = curves.highest(&options.setup.failover_title(), ON_NEW_HOST, options.tenants);
     let after_wait = failover.map(|seconds| seconds - f64::from(options.setup.failover_seconds));

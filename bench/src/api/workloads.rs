@@ -18,13 +18,6 @@ const MAX_LIST_CLIENTS: usize = 4;
 const PRELOAD_CONCURRENCY: usize = 32;
 /// Page size of a paginated list, as used by `kubectl`.
 const PAGE_SIZE: usize = 500;
-/// Target: twice the throughput with half the memory.
-const AIM: TargetRatios = TargetRatios {
-    throughput: Some(2.0),
-    p99: None,
-    cpu: None,
-    memory: Some(0.5),
-};
 /// Target of the watch workload. Its rate is fixed, so the cost per event is compared.
 const WATCH_AIM: TargetRatios = TargetRatios {
     throughput: None,
@@ -73,6 +66,21 @@ fn with_separators(number: usize) -> String {
     }
 }
 
+/// Returns the target of a workload that runs as fast as it can: a multiple of the throughput, with half the memory.
+const fn aim(operation: ApiOperation) -> TargetRatios {
+    let throughput = match operation {
+        ApiOperation::Get => 7.0,
+        ApiOperation::Create | ApiOperation::Update | ApiOperation::Apply => 4.0,
+        ApiOperation::List | ApiOperation::PaginatedList | ApiOperation::Watch => 2.0,
+    };
+    TargetRatios {
+        throughput: Some(throughput),
+        p99: None,
+        cpu: None,
+        memory: Some(0.5),
+    }
+}
+
 /// Returns all workloads of a plan. The create workload runs last, so that the others see the same number of objects in
 /// both systems.
 pub fn works(plan: &Plan) -> Vec<Workload> {
@@ -82,7 +90,7 @@ pub fn works(plan: &Plan) -> Vec<Workload> {
             title: format!("{what}, {clients} {client}"),
             operation,
             clients,
-            aim: AIM,
+            aim: aim(operation),
         }
     };
 

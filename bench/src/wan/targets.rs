@@ -41,13 +41,13 @@ pub(super) fn check(options: &Options, curves: &Curves) -> Targets {
 
 fn check_groups(curves: &Curves) -> Targets {
     let write = |system: &str| curves.highest(&Operation::Write.title(1, "ms"), system, RTT);
-    let ratio = write(REGIONAL)
+    let overhead = write(REGIONAL)
         .zip(write(BASELINE))
-        .map(|(hanse, baseline)| hanse / baseline);
+        .map(|(hanse, baseline)| hanse - baseline);
 
     let mut targets = Targets::default();
     targets.at_most("Write, multi-region (ms)", write(MULTI_REGION), 120.0);
-    targets.at_most("Write, regional (ratio to the baseline)", ratio, 1.2);
+    targets.at_most("Write, regional, above the baseline (ms)", overhead, 2.0);
     targets.at_most(PAUSE, curves.highest(PAUSE, "", RTT), 2.0);
     targets.at_most(IDLE_CPU, curves.highest(IDLE_CPU, "", RTT), 0.5);
     targets
