@@ -72,6 +72,14 @@ fn kill_and_restart_region(installation: &Installation, context: &str) -> Result
             .is_some_and(|s| s.len() == 3),
         "the servers of the other regions must still respond"
     );
+
+    // A host that returns within three seconds is never taken for lost.
+    eventually("the start of the outage", || {
+        let report = installation.json("tenant availability work")?;
+        ensure!(report["state"] == "Down", "{report}");
+        Ok(())
+    })?;
+
     let started = Instant::now();
     installation.hanse("start us")?;
     eventually("kubectl after the region's return", || {
