@@ -57,9 +57,23 @@ async fn server_without_a_quorum_serves_for_a_bounded_time_and_heals() -> Result
     wait_for(&eu, 200, Some(("warning", " s old"))).await?;
     let missing = get(&eu, &format!("{PROJECTS}/missing")).await?;
     ensure!(missing.status() == 404 && missing.headers().contains_key("hanse-stale-seconds"));
+
+    // Before that, a server that still knows a leader attempts the write, and cannot tell its outcome.
+    eventually("5 seconds without a quorum", async || {
+        let response = get(&eu, PROJECTS).await.ok()?;
+        let age = response.headers().get("hanse-stale-seconds")?.to_str().ok()?;
+        (age.parse::<u64>().ok()? > 5).then_some(())
+    })
+    .await?;
+
     let write = http::Request::delete(format!("{PROJECTS}/missing")).body(kube::client::Body::empty())?;
     let rejected = eu.send(write).await?;
-    ensure!(rejected.status() == 503 && rejected.headers().contains_key("retry-after"));
+    let (head, body) = rejected.into_parts();
+    let text = body.collect().await?.to_bytes();
+    ensure!(
+        head.status == 503 && head.headers.contains_key("retry-after"),
+        "{head:?} {text:?}"
+    );
     let ended = tokio::time::timeout(TIMEOUT, watch.into_body().collect()).await;
     ended.context("the watch did not end")??;
     // Discovery needs no quorum, so only the bound can make it fail.
