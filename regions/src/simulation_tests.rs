@@ -90,7 +90,7 @@ async fn tenant_becomes_ready_and_steady_state_writes_nothing() {
     put(&sim, &tenant, 1).await.unwrap();
 
     let hosts = sim.nodes["eu-1"].regions.hosts();
-    assert_eq!(hosts.check("us", &tenant, 1), Ok(()));
+    assert_eq!(hosts.check("us", &tenant, 1).map(|fence| fence.epoch), Ok(1));
     assert!(matches!(
         hosts.check("eu", &tenant, 1),
         Err(HostCheckError::WrongHost { .. })

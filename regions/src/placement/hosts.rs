@@ -5,7 +5,7 @@
 //! slightly stale, so anything unknown is rejected with a retryable error.
 
 use hanse_api::access::quota::parse_compute_limits;
-use hanse_api::fleet::Routes;
+use hanse_api::fleet::{HostFence, Routes};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::config::objects::ObjectBundle;
 use hanse_api::tenants::virtual_cluster_instance::definition;
@@ -203,18 +203,20 @@ impl Hosts {
         })
     }
 
-    /// Checks that `cluster` may access the key space of `tenant` with `epoch`.
+    /// Checks that `cluster` may access the key space of `tenant` with `epoch`. Returns the fence of the record that
+    /// says so, which must be in effect before the call is served.
     ///
     /// # Errors
     ///
     /// Returns an error unless the cache lists `cluster` with `epoch`, as the host, the standby or the leaving host.
-    pub fn check(&self, cluster: &str, tenant: &str, epoch: u64) -> Result<(), HostCheckError> {
+    pub fn check(&self, cluster: &str, tenant: &str, epoch: u64) -> Result<HostFence, HostCheckError> {
         let tenant_owned = || tenant.to_owned();
         let found = self.read(tenant, |cache| {
             let store = &cache.host_of(tenant)?.object.spec;
-            Some((store.host(cluster).map(|host| host.epoch), store.epochs.highest()))
+            let listed = store.host(cluster).map(|host| host.epoch);
+            Some((listed, store.epochs.highest(), store.epochs.fence()))
         });
-        let Some((listed, highest)) = found else {
+        let Some((listed, highest, fence)) = found else {
             return Err(HostCheckError::UnknownTenant { tenant: tenant_owned() });
         };
 
@@ -237,7 +239,7 @@ impl Hosts {
                 current,
             });
         }
-        Ok(())
+        Ok(fence)
     }
 }
 
@@ -265,7 +267,7 @@ mod tests {
             ("ap", 3, "retried"),
         ] {
             let outcome = match hosts.check(cluster, "uid-a", epoch) {
-                Ok(()) => "admitted",
+                Ok(_) => "admitted",
                 Err(error) if error.retryable() => "retried",
                 Err(_) => "rejected",
             };

@@ -503,7 +503,7 @@ async fn region_sleeps_wakes_and_fails_over_without_the_management_group() {
     }
     sim.cluster_offline("eu");
     sim.advance(Duration::from_secs(40)).await;
-    assert_eq!(hosts.check("ap", id, running(&sim, "ap")[0].epoch), Ok(()));
+    assert!(hosts.check("ap", id, running(&sim, "ap")[0].epoch).is_ok());
     assert_eq!(sim.store("shop").await.unwrap().spec.cluster, "eu");
     sim.cluster_online("eu");
     sim.advance(Duration::from_secs(5)).await;

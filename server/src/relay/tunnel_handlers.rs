@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use hanse_api::access::quota::host::{ALLOTMENT_PATH, REQUESTS_PATH};
 use hanse_api::apps::protocol::{APP_CALL_PATH, MAX_CALL_BYTES};
+use hanse_api::fleet::HostFence;
 use hanse_api::kinds::AGENT_KEYS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::InstanceKind;
@@ -71,8 +72,9 @@ impl TunnelHandlers {
             .has_leader()
     }
 
-    /// Verifies that `cluster` hosts the tenant. Otherwise returns the response that rejects the call.
-    fn check_host(&self, cluster: &str, head: &StoreHead) -> Result<(), Box<http::Response<Body>>> {
+    /// Verifies that `cluster` hosts the tenant, and returns the fence that goes with its epoch. Otherwise returns the
+    /// response that rejects the call.
+    fn check_host(&self, cluster: &str, head: &StoreHead) -> Result<HostFence, Box<http::Response<Body>>> {
         let Some(regions) = self.regions.get() else {
             return Err(Box::new(try_another_server("it is starting".to_owned())));
         };
@@ -86,14 +88,15 @@ impl TunnelHandlers {
         ]
         .contains(&head.path.as_str());
         if is_for_spaces && regions.hosts().space_on(cluster, &head.tenant).is_some() {
-            return Ok(());
+            return Ok(HostFence::default());
         }
 
-        let Err(rejection) = regions.hosts().check(cluster, &head.tenant, head.epoch) else {
-            return Ok(());
+        let rejection = match regions.hosts().check(cluster, &head.tenant, head.epoch) {
+            Ok(fence) => return Ok(fence),
+            Err(rejection) => rejection,
         };
         if planted(Bug::NoFence) {
-            return Ok(());
+            return Ok(HostFence::default());
         }
 
         // The agent controls how often this happens, and it receives the reason.
@@ -218,7 +221,7 @@ impl TunnelHandlers {
         }
     }
 
-    async fn call_etcd(&self, cluster: &str, head: StoreHead, body: Body) -> http::Response<Body> {
+    async fn call_etcd(&self, cluster: &str, head: StoreHead, fence: HostFence, body: Body) -> http::Response<Body> {
         let charge = self.budgets.store_call(cluster);
         let request_charge = Arc::clone(&charge);
         let frames = BodyStream::new(body).map(move |frame| -> Result<_, BoxError> {
@@ -233,7 +236,7 @@ impl TunnelHandlers {
         let tenant = head.tenant.clone();
         let class = classify_call(&head.path);
         let started = self.clock.mono();
-        let response = match self.etcd.call(cluster, head, body).await {
+        let response = match self.etcd.call(cluster, head, fence, body).await {
             Ok(response) => response,
             Err(StoreError::NoLeader) => return no_leader(),
             // The directory of this server may be stale.
@@ -332,9 +335,10 @@ impl ServerEvents for TunnelHandlers {
                 .unwrap_or_else(empty_response);
         }
 
-        if let Err(rejection) = self.check_host(cluster, &head) {
-            return *rejection;
-        }
+        let fence = match self.check_host(cluster, &head) {
+            Ok(fence) => fence,
+            Err(rejection) => return *rejection,
+        };
 
         if head.path == FOLLOW_SECRETS_PATH {
             return self.follow_secrets(cluster, head, body).await;
@@ -353,7 +357,7 @@ impl ServerEvents for TunnelHandlers {
             return node_calls::serve(regional.as_ref().unwrap_or(regions), &self.budgets, head, body).await;
         }
 
-        self.call_etcd(cluster, head, body).await
+        self.call_etcd(cluster, head, fence, body).await
     }
 
     async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledAgent, BoxError> {

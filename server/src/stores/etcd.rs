@@ -7,6 +7,9 @@
 use super::remote::{self, Head};
 use super::router::{Mode, Replica, Router};
 use bytes::{Bytes, BytesMut};
+use hanse_api::fleet::HostFence;
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 use hanse_etcd::{MAX_RECV_MESSAGE_SIZE, Services};
 use hanse_state::error::NOT_OWNER;
 use hanse_state::{Store, StoreError};
@@ -100,8 +103,9 @@ impl TenantEtcd {
         }
     }
 
-    /// Serves a call of a tenant's host. After [`StoreError::NoLeader`] and [`StoreError::NotOwner`], it had no effect.
-    pub(crate) async fn call(&self, agent: &str, call: StoreHead, body: Body) -> Outcome {
+    /// Serves a call of a tenant's host, once the key space has `fence`. After [`StoreError::NoLeader`] and
+    /// [`StoreError::NotOwner`], the call had no effect.
+    pub(crate) async fn call(&self, agent: &str, call: StoreHead, fence: HostFence, body: Body) -> Outcome {
         if call.path.len() > MAX_PATH_BYTES {
             return Ok(Status::unimplemented("").into_http());
         }
@@ -116,6 +120,7 @@ impl TenantEtcd {
         let mut head = Head {
             tenant: call.tenant,
             epoch: Some(call.epoch),
+            fence: Some(fence.into()),
             is_read: class != CallClass::Write,
             has_leader: headers.get(HAS_LEADER).is_some_and(|value| value == "true"),
             ..Head::default()
@@ -175,6 +180,10 @@ impl TenantEtcd {
     }
 
     async fn serve(&self, store: Arc<dyn Store>, head: &Head, headers: HeaderMap, body: Body) -> Outcome {
+        if let Some(fence) = missing_fence(&*store, head)? {
+            store.set_fence(&head.tenant, fence).await?;
+        }
+
         if head.method == PROBE {
             return match store.machine().check_open(&head.access()) {
                 Err(error @ StoreError::NotOwner { .. }) => Err(error),
@@ -207,6 +216,22 @@ impl TenantEtcd {
         local.insert(group, (store, services.clone()));
         services
     }
+}
+
+/// Returns the fence that must be raised before the call of `head` is served, unless this replica has applied it.
+///
+/// So no host reads or writes while a delayed write of one that it has replaced can still commit, whichever controller
+/// began its epoch.
+fn missing_fence(store: &dyn Store, head: &Head) -> Result<Option<HostFence>, StoreError> {
+    let Some(required) = head.fence.map(HostFence::from) else {
+        return Ok(None);
+    };
+    if is_planted(Bug::UnfencedPromotion) || is_planted(Bug::UnfencedStandby) {
+        return Ok(None);
+    }
+
+    let applied = store.machine().fence(&head.access().space)?;
+    Ok((applied.raised_to(required) != applied).then_some(required))
 }
 
 /// Buffers the request of a unary call. It stops beyond the first message, which is what the agent is charged for, and

@@ -6,7 +6,7 @@ use data_encoding::HEXLOWER;
 use hanse_base::clock::{Clock, timeout};
 use hanse_consensus::transport::failed_before_send;
 use hanse_consensus::{Node, NodeId};
-use hanse_state::pb::command::CommandError;
+use hanse_state::pb::command::{CommandError, SetFence};
 use hanse_state::{Access, GroupId, KeySpace, Store, StoreError};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use prost::Message;
@@ -39,6 +39,9 @@ pub(super) struct Head {
     /// True if the call is for the group's registry, and not for a tenant.
     #[prost(bool, tag = "7")]
     pub(super) is_registry: bool,
+    /// The fence of the record that lists the calling host.
+    #[prost(message, optional, tag = "8")]
+    pub(super) fence: Option<SetFence>,
 }
 
 impl Head {

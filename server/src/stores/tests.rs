@@ -126,7 +126,7 @@ async fn calls_and_watches_follow_a_key_space_to_another_server() {
             headers: request.headers().clone(),
             needs_leader: false,
         };
-        etcd.call("eu", head, request.into_body())
+        etcd.call("eu", head, HostFence::at(1), request.into_body())
     });
     let write = async || {
         let request = pb::PutRequest {
@@ -173,7 +173,23 @@ async fn calls_and_watches_follow_a_key_space_to_another_server() {
 
     assert_eq!(spaces.describe("t").await.unwrap().live_keys, 1);
     assert_history(&**spaces, [before, after]).await;
-    spaces.set_fence("t", HostFence::at(2)).await.unwrap();
+
+    // The first call of the next host fences this one, although it only reads and no controller has raised the fence.
+    let successor = tower::service_fn(|request: http::Request<tonic::body::Body>| {
+        let head = StoreHead {
+            tenant: "t".into(),
+            epoch: 2,
+            path: request.uri().path().into(),
+            headers: request.headers().clone(),
+            needs_leader: false,
+        };
+        etcd.call("us", head, HostFence::at(2), request.into_body())
+    });
+    let read = pb::RangeRequest {
+        key: "k".into(),
+        ..Default::default()
+    };
+    KvClient::new(successor).range(read).await.unwrap();
     assert_eq!(write().await.unwrap_err().code(), Code::PermissionDenied);
 }
 

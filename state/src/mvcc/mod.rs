@@ -242,6 +242,16 @@ impl Machine {
         Ok(space)
     }
 
+    /// Returns the fence of a key space on this member. Only committed commands have raised it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if this group cannot have the key space.
+    pub fn fence(&self, space: &KeySpace) -> Result<hanse_meta::HostFence, StoreError> {
+        space.check_group(self.shared.group)?;
+        Ok(self.shared.space(space).fence())
+    }
+
     /// Returns the marker that was written with the last applied batch.
     ///
     /// # Errors

@@ -84,7 +84,7 @@ impl Tenants for OnceLock<Regions> {
         let regions = self.get().ok_or_else(|| HostCheckError::UnknownTenant {
             tenant: tenant.to_owned(),
         })?;
-        regions.hosts().check(cluster, tenant, epoch)
+        regions.hosts().check(cluster, tenant, epoch).map(drop)
     }
 
     fn namespace(&self, tenant: &str) -> Option<String> {
