@@ -17,10 +17,11 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
+use tokio::sync::Notify;
 
 /// Size of one read into a backlog, in bytes.
 const CHUNK_BYTES: usize = 16 << 10;
@@ -133,13 +134,16 @@ impl<R: RecvHalf> State<R> {
 pub(crate) struct TrackedRecv<R> {
     state: SharedState<R>,
     /// A backlog can outlive its connection, and must still be counted.
-    _streams: Arc<Streams<R>>,
+    streams: Arc<Streams<R>>,
 }
 
 impl<R> TrackedRecv<R> {
     /// Returns a handle for charging the backlog, after the stream has been passed on.
     pub(crate) fn backlog(&self) -> Backlog<R> {
-        Backlog(Arc::downgrade(&self.state))
+        Backlog {
+            state: Arc::downgrade(&self.state),
+            streams: Arc::downgrade(&self.streams),
+        }
     }
 }
 
@@ -166,13 +170,21 @@ impl<R: RecvHalf> RecvHalf for TrackedRecv<R> {
 }
 
 /// A handle to the backlog of one stream.
-pub(crate) struct Backlog<R>(Weak<Mutex<State<R>>>);
+pub(crate) struct Backlog<R> {
+    state: Weak<Mutex<State<R>>>,
+    streams: Weak<Streams<R>>,
+}
 
 impl<R> Backlog<R> {
     /// Charges the stream's unread data to `holder`.
     pub(crate) fn charge_to(&self, holder: Holder) {
-        if let Some(state) = self.0.upgrade() {
+        if let Some(state) = self.state.upgrade() {
             state.lock().holder = Some(holder);
+        }
+        if let Some(streams) = self.streams.upgrade()
+            && let Some(charged) = streams.charged.get()
+        {
+            charged.notify_one();
         }
     }
 }
@@ -201,11 +213,18 @@ impl<T> WeakList<T> {
 }
 
 /// The receive halves of one connection.
-pub(crate) struct Streams<R>(WeakList<Mutex<State<R>>>);
+pub(crate) struct Streams<R> {
+    all: WeakList<Mutex<State<R>>>,
+    /// Wakes the [`Backlogs`] that include this connection.
+    charged: OnceLock<Arc<Notify>>,
+}
 
 impl<R: RecvHalf> Streams<R> {
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self(WeakList::new()))
+        Arc::new(Self {
+            all: WeakList::new(),
+            charged: OnceLock::new(),
+        })
     }
 
     /// Tracks `recv` until the result is dropped.
@@ -220,10 +239,10 @@ impl<R: RecvHalf> Streams<R> {
             error: None,
             waker: Waker::noop().clone(),
         }));
-        self.0.push(&state);
+        self.all.push(&state);
         TrackedRecv {
             state,
-            _streams: Arc::clone(self),
+            streams: Arc::clone(self),
         }
     }
 }
@@ -239,6 +258,8 @@ struct SlowStream<R> {
 pub(crate) struct Backlogs<R> {
     limits: BacklogLimits,
     connections: WeakList<Streams<R>>,
+    /// Notified when a stream may have got a holder.
+    charged: Arc<Notify>,
     pub(crate) meter: Meter,
 }
 
@@ -247,6 +268,7 @@ impl<R: RecvHalf> Backlogs<R> {
         Self {
             limits,
             connections: WeakList::new(),
+            charged: Arc::default(),
             meter: Meter::new("tunnel-bytes"),
         }
     }
@@ -254,14 +276,27 @@ impl<R: RecvHalf> Backlogs<R> {
     /// Applies the limits to a connection from now on.
     pub(crate) fn include(&self, streams: &Arc<Streams<R>>) {
         self.connections.push(streams);
+        streams.charged.get_or_init(|| Arc::clone(&self.charged));
+        self.charged.notify_one();
     }
 
-    /// Applies the limits periodically.
+    /// Applies the limits periodically while any stream has a holder. The tunnel reads its own streams promptly.
     pub(crate) async fn run(&self, clock: &dyn Clock) -> Infallible {
         loop {
             clock.sleep(CHECK_INTERVAL).await;
+            // The check comes first, so that the last pass leaves the meter at zero.
+            let is_needed = self.has_charged_streams();
             self.relieve();
+            if !is_needed {
+                self.charged.notified().await;
+            }
         }
+    }
+
+    fn has_charged_streams(&self) -> bool {
+        let connections = self.connections.alive();
+        let mut streams = connections.iter().flat_map(|connection| connection.all.alive());
+        streams.any(|stream| stream.lock().holder.is_some())
     }
 
     fn relieve(&self) {
@@ -291,7 +326,7 @@ impl<R: RecvHalf> Backlogs<R> {
 
         for connection in self.connections.alive() {
             let mut slow = Vec::new();
-            for stream in connection.0.alive() {
+            for stream in connection.all.alive() {
                 let mut state = stream.lock();
                 let is_slow = state.check_slow(scratch);
                 if state.bytes == 0 {
@@ -336,6 +371,7 @@ impl<R: RecvHalf> Backlogs<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt as _;
     use tokio::io::AsyncReadExt;
 
     const LIMITS: BacklogLimits = BacklogLimits {
@@ -395,6 +431,24 @@ mod tests {
             }
         }
         assert!((10..20).contains(&aborted), "{aborted}");
+    }
+
+    #[test]
+    fn only_streams_with_a_holder_need_the_timer() {
+        let backlogs = Backlogs::new(LIMITS);
+        let is_woken = || backlogs.charged.notified().now_or_never().is_some();
+        let connection = Streams::new();
+        backlogs.include(&connection);
+        assert!(is_woken());
+
+        let recv = connection.track(Arrived(io::Cursor::new(data(1))));
+        assert!(!is_woken() && !backlogs.has_charged_streams());
+
+        recv.backlog().charge_to(holder_of("shop", "t1"));
+        assert!(is_woken() && backlogs.has_charged_streams());
+
+        drop(recv);
+        assert!(!backlogs.has_charged_streams());
     }
 
     #[tokio::test]
