@@ -43,9 +43,9 @@ pub(super) async fn send(hub: &Inner, mut io: TunnelIo) -> Result<Infallible, Tu
             next_sample = clock.mono() + INTERVAL;
         }
 
-        let agents = local_agents(hub, &heard);
+        let agents = local_agents(hub);
         let is_draining = hub.draining.is_cancelled();
-        let announcement = Announcement::between(&sent, &agents, is_draining);
+        let announcement = Announcement::between(&sent, &agents, &heard, is_draining);
         timeout(clock, TIMEOUT, write(&mut io, &announcement))
             .await
             .map_err(TunnelError::deadline(NAME))??;
@@ -78,14 +78,13 @@ pub(super) async fn receive(hub: &Inner, server: &str, mut io: TunnelIo) -> Resu
     }
 }
 
-fn local_agents(hub: &Inner, heard: &BTreeSet<String>) -> Agents {
+fn local_agents(hub: &Inner) -> Agents {
     hub.by_cluster(|agent| {
         let newest = agent.all.last()?;
         let best = agent.best(Recipient::Any);
         Some(Presence {
             key: newest.key.clone(),
             has_control: best.is_some(),
-            is_heard: heard.contains(&newest.info.cluster),
             penalty: best.map_or(0, |(_, penalty)| penalty),
             leader_penalty: agent.best(Recipient::Leader).map_or(0, |(_, penalty)| penalty),
         })

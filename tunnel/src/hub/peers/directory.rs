@@ -3,7 +3,7 @@
 //! All times are on this server's monotonic clock.
 
 use prost::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Silence of a server or of an agent after which no new request is relayed to it.
@@ -20,9 +20,6 @@ pub(super) struct Presence {
     /// False if it has only a store connection.
     #[prost(bool, tag = "2")]
     pub(super) has_control: bool,
-    /// True if its store connection received data during the last interval.
-    #[prost(bool, tag = "3")]
-    pub(super) is_heard: bool,
     /// Penalty of its most suitable replica for a request that any replica can serve.
     #[prost(uint32, tag = "4")]
     pub(super) penalty: u32,
@@ -34,7 +31,8 @@ pub(super) struct Presence {
 /// The agents of one server, by cluster.
 pub(super) type Agents = BTreeMap<String, Presence>;
 
-/// The changes since the previous announcement on the same connection. It is empty while the agents are idle.
+/// The changes since the previous announcement on the same connection. While the agents stay
+/// connected, it has only one bit for each.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Announcement {
     #[prost(btree_map = "string, message", tag = "1")]
@@ -44,11 +42,22 @@ pub(super) struct Announcement {
     /// True if the server accepts no more requests, because it is shutting down.
     #[prost(bool, tag = "3")]
     is_draining: bool,
+    /// One bit for each of the server's agents, in the order of their names and from the lowest bit of each byte. It is
+    /// set if the agent's store connection received data during the last interval.
+    #[prost(bytes = "vec", tag = "4")]
+    heard: Vec<u8>,
 }
 
 impl Announcement {
-    /// Returns the announcement that turns `old` into `new`.
-    pub(super) fn between(old: &Agents, new: &Agents, is_draining: bool) -> Self {
+    /// Returns the announcement that turns `old` into `new`, of which the agents of the clusters in `heard` were heard.
+    pub(super) fn between(old: &Agents, new: &Agents, heard: &BTreeSet<String>, is_draining: bool) -> Self {
+        let mut bits = vec![0_u8; new.len().div_ceil(8)];
+        for (index, cluster) in new.keys().enumerate() {
+            if heard.contains(cluster) {
+                bits[index / 8] |= 1 << (index % 8);
+            }
+        }
+
         let changed = new.iter().filter(|(cluster, agent)| old.get(*cluster) != Some(*agent));
         Self {
             changed: changed
@@ -60,8 +69,16 @@ impl Announcement {
                 .cloned()
                 .collect(),
             is_draining,
+            heard: bits,
         }
     }
+}
+
+/// Returns the bits of `bytes`, each from its lowest.
+fn unpack(bytes: &[u8]) -> impl Iterator<Item = bool> {
+    bytes
+        .iter()
+        .flat_map(|&byte| (0..8_u8).map(move |bit| byte & (1 << bit) != 0))
 }
 
 #[derive(Default)]
@@ -107,7 +124,8 @@ impl Directory {
         }
         peer.agents.extend(announcement.changed);
 
-        let heard = peer.agents.iter().filter(|(_, agent)| agent.is_heard);
+        let agents = peer.agents.keys().zip(unpack(&announcement.heard));
+        let heard = agents.filter(|(_, is_heard)| *is_heard);
         self.heard_at.extend(heard.map(|(cluster, _)| (cluster.clone(), now)));
         peer.agents.len()
     }
@@ -189,19 +207,22 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn eu(has_control: bool, is_heard: bool) -> Agents {
+    fn eu(has_control: bool) -> Agents {
         let key = "key".to_owned();
         let agent = Presence {
             key,
             has_control,
-            is_heard,
             ..Presence::default()
         };
         [("eu".to_owned(), agent)].into()
     }
 
-    fn first(agents: &Agents) -> Announcement {
-        Announcement::between(&Agents::new(), agents, false)
+    fn heard(is_heard: bool) -> BTreeSet<String> {
+        BTreeSet::from_iter(is_heard.then(|| "eu".to_owned()))
+    }
+
+    fn first(agents: &Agents, is_heard: bool) -> Announcement {
+        Announcement::between(&Agents::new(), agents, &heard(is_heard), false)
     }
 
     fn holders(directory: &Directory, now: Duration) -> Vec<&str> {
@@ -213,18 +234,37 @@ mod tests {
     }
 
     #[test]
-    fn idle_agents_stay_alive_with_empty_announcements() {
+    fn agents_stay_alive_with_small_announcements() {
         let mut directory = Directory::default();
-        let agents = eu(true, true);
-        directory.apply("s2", first(&agents), SECOND);
+        let agents = eu(true);
+        directory.apply("s2", first(&agents, true), SECOND);
         let before = directory.activity(BTreeMap::new(), SECOND);
-        let idle = Announcement::between(&agents, &agents, false);
-        assert_eq!(idle.encoded_len(), 0);
+        let idle = Announcement::between(&agents, &agents, &heard(true), false);
+        assert_eq!(idle.encoded_len(), 3);
         directory.apply("s2", idle, 9 * SECOND);
         assert_ne!(directory.activity(BTreeMap::new(), 9 * SECOND), before);
         assert_eq!(holders(&directory, 9 * SECOND), ["s2"]);
-        directory.apply("s2", Announcement::between(&agents, &Agents::new(), false), 9 * SECOND);
+        directory.apply(
+            "s2",
+            Announcement::between(&agents, &Agents::new(), &heard(true), false),
+            9 * SECOND,
+        );
         assert!(directory.activity(BTreeMap::new(), 9 * SECOND).is_empty());
+    }
+
+    #[test]
+    fn each_bit_belongs_to_its_agent() {
+        let agents = Agents::from_iter((0..20).map(|n| (format!("c{n}"), Presence::default())));
+        let heard = BTreeSet::from(["c0", "c15", "c16", "c9"].map(str::to_owned));
+        let mut directory = Directory::default();
+        directory.apply(
+            "s2",
+            Announcement::between(&Agents::new(), &agents, &heard, false),
+            SECOND,
+        );
+
+        let activity = directory.activity(BTreeMap::new(), SECOND);
+        assert_eq!(BTreeSet::from_iter(activity.into_keys()), heard);
     }
 
     #[test]
@@ -237,7 +277,7 @@ mod tests {
         assert_eq!(directory.silence("eu", Some(7), 4 * SECOND), Some(3 * SECOND));
         assert_eq!(directory.silence("eu", Some(8), 4 * SECOND), Some(Duration::ZERO));
 
-        directory.apply("s2", first(&eu(true, true)), 3 * SECOND);
+        directory.apply("s2", first(&eu(true), true), 3 * SECOND);
         assert_eq!(directory.silence("eu", Some(7), 4 * SECOND), Some(SECOND));
         assert_eq!(directory.silence("eu", None, 4 * SECOND), Some(SECOND));
     }
@@ -245,8 +285,8 @@ mod tests {
     #[test]
     fn end_of_a_connection_is_not_activity() {
         let mut directory = Directory::default();
-        directory.apply("s2", first(&eu(true, false)), SECOND);
-        directory.apply("s3", first(&eu(true, true)), SECOND);
+        directory.apply("s2", first(&eu(true), false), SECOND);
+        directory.apply("s3", first(&eu(true), true), SECOND);
         let before = directory.activity([("eu".to_owned(), 7)].into(), 2 * SECOND);
         directory.remove("s3");
         directory.apply("s2", Announcement::default(), 8 * SECOND);
@@ -257,8 +297,8 @@ mod tests {
     #[test]
     fn requests_need_a_control_connection_on_a_server_that_still_announces() {
         let mut directory = Directory::default();
-        directory.apply("s2", first(&eu(true, false)), SECOND);
-        directory.apply("s3", first(&eu(false, true)), 2 * SECOND);
+        directory.apply("s2", first(&eu(true), false), SECOND);
+        directory.apply("s3", first(&eu(false), true), 2 * SECOND);
         assert_eq!(holders(&directory, 2 * SECOND), ["s2"]);
         assert!(holders(&directory, SECOND + SILENT_AFTER).is_empty());
     }
@@ -266,11 +306,11 @@ mod tests {
     #[test]
     fn agents_of_a_draining_server_are_awaited_for_a_bounded_time() {
         let mut directory = Directory::default();
-        let agents = eu(true, true);
-        directory.apply("s2", first(&agents), SECOND);
+        let agents = eu(true);
+        directory.apply("s2", first(&agents, true), SECOND);
         assert!(!directory.is_in_handover("eu", SECOND));
         for now in [SECOND, 2 * SECOND] {
-            directory.apply("s2", Announcement::between(&agents, &agents, true), now);
+            directory.apply("s2", Announcement::between(&agents, &agents, &heard(true), true), now);
             assert!(holders(&directory, now).is_empty());
         }
         directory.remove("s2");
