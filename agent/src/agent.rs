@@ -422,6 +422,12 @@ impl Agent {
                 Ok(())
             });
 
+        let pacing = stop().run_until_cancelled_owned(pace_keep_alives(self.applied.clone(), dialer.clone()));
+        deps.supervisor.spawn(TaskKind::BestEffort, "keep-alives", async move {
+            pacing.await;
+            Ok(())
+        });
+
         let servers = Arc::clone(&self.servers);
         let tunnel = dialer.clone();
         register_callback(&self.metrics_registry, "tunnel", move || {
@@ -614,6 +620,20 @@ impl Agent {
                     tokio::task::spawn_blocking(move || rotate_all(&layout, now)).await??;
                 }
             });
+    }
+}
+
+/// Tells `dialer` whether the applied intent leaves this host idle.
+async fn pace_keep_alives(mut applied: AppliedIntent, dialer: Dialer) {
+    loop {
+        let is_idle = applied
+            .borrow_and_update()
+            .as_ref()
+            .is_some_and(|intent| intent.is_idle());
+        dialer.set_idle(is_idle);
+        if applied.changed().await.is_err() {
+            return;
+        }
     }
 }
 

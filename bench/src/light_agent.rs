@@ -125,6 +125,7 @@ impl LightAgent {
         let mut running = BTreeMap::<(String, u64), (Instant, JoinSet<()>)>::new();
         loop {
             let intent = intents.borrow_and_update().clone();
+            dialer.set_idle(intent.is_idle());
             let now = Instant::now();
 
             let mut previous = std::mem::take(&mut running);

@@ -225,10 +225,11 @@ pub trait AgentHub: Send + Sync {
     /// changes when datagrams have arrived, which a live agent causes at least once per keep-alive interval.
     fn activity(&self) -> BTreeMap<String, u64>;
     /// Returns true if this server has no way to the agent of `cluster`, or if no server has heard it for about a
-    /// second. Its sessions may still be open, but a request would probably be lost in them.
+    /// second, plus the [allowance](crate::Settings::idle_allowance) of an idle agent. Its sessions may still be open,
+    /// but a request would probably be lost in them.
     fn is_silent(&self, cluster: &str) -> bool;
     /// Completes once [`Self::is_silent`] has been true for about a second, which is two to three seconds after the
-    /// agent's last datagram. Waiting costs nothing per caller.
+    /// last datagram of an agent that is not idle. Waiting costs nothing per caller.
     async fn wait_until_lost(&self, cluster: &str);
     /// Returns true while a drill makes this server block every agent.
     fn is_isolated(&self) -> bool {

@@ -15,6 +15,7 @@
 //! - [`stream`], `quic`, [`settings`]: the byte stream abstraction, its QUIC implementation and transport settings.
 //! - `packet_stream`, [`address`]: QUIC over TCP where UDP is blocked, and addresses.
 //! - `backlog`: keeps streams that are not being read from blocking their connection or filling the memory.
+//! - `silence`: the time for which a peer has not been heard.
 //! - [`error`], [`error_code`]: errors, and the codes that report them to the peer.
 //! - [`testing`]: test doubles for other crates.
 
@@ -39,6 +40,7 @@ mod quic;
 pub mod relay;
 pub mod routing;
 pub mod settings;
+mod silence;
 pub mod stream;
 pub mod testing;
 pub mod wire;

@@ -91,7 +91,7 @@ fn credentials_error<E: fmt::Display>(what: &'static str) -> impl Fn(E) -> Tunne
     }
 }
 
-/// Returns the liveness with which a client opens a connection of `protocol`.
+/// Returns the liveness of a connection of `protocol`, unless its agent is idle.
 pub(crate) fn liveness(settings: &Settings, protocol: Protocol) -> Liveness {
     match protocol {
         Protocol::Control => settings.control,

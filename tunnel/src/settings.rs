@@ -43,6 +43,9 @@ pub struct Settings {
     pub control: Liveness,
     /// Liveness of connections that carry store calls. A dead server must be detected quickly, so that calls fail over.
     pub store: Liveness,
+    /// The keep-alive interval of a store connection while its agent is [idle](crate::Dialer::set_idle). It must leave
+    /// time for retransmissions within the three seconds after which servers count any agent as disconnected.
+    pub idle_keep_alive: Duration,
     /// Silence after which a store connection is suspect, measured in steps of [`Settings::watchdog_step`].
     ///
     /// New store calls avoid a suspect connection, and reads in flight are repeated on another. After twice this time
@@ -100,6 +103,18 @@ pub struct Settings {
     pub enrolments_max: usize,
 }
 
+impl Settings {
+    /// Returns the silence of a store connection that does not count towards [`Self::suspect_after`]. It is zero unless
+    /// the agent is idle.
+    pub fn idle_allowance(&self, is_idle: bool) -> Duration {
+        if is_idle {
+            self.idle_keep_alive.saturating_sub(self.store.keep_alive)
+        } else {
+            Duration::ZERO
+        }
+    }
+}
+
 impl Default for Settings {
     fn default() -> Self {
         Self {
@@ -112,6 +127,7 @@ impl Default for Settings {
                 keep_alive: Duration::from_millis(400),
                 idle: Duration::from_secs(5),
             },
+            idle_keep_alive: Duration::from_secs(2),
             suspect_after: Duration::from_millis(1000),
             watchdog_step: Duration::from_millis(200),
             hedge_after: Duration::from_millis(1500),

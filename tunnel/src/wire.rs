@@ -215,7 +215,7 @@ pub(crate) struct Hello {
     pub(crate) format: u32,
 }
 
-/// State of a replica. It follows the welcome, and every change.
+/// State of a replica, or of an agent that is a single process. It follows the welcome, and every change.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct ReplicaState {
     #[prost(bool, tag = "1")]
@@ -225,6 +225,9 @@ pub(crate) struct ReplicaState {
     /// Term in which the replica became the leader, or 0.
     #[prost(uint64, tag = "3")]
     pub(crate) term: u64,
+    /// True while it sends keep-alives only at [`crate::Settings::idle_keep_alive`].
+    #[prost(bool, tag = "4")]
+    pub(crate) is_idle: bool,
 }
 
 /// What a server sends to each replica of an agent after the [`ReplicaState`] of any of them.

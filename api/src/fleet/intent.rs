@@ -67,6 +67,13 @@ pub struct Intent {
     pub merged: BTreeMap<u32, RegionalPosition>,
 }
 
+impl Intent {
+    /// Returns true if the host runs no tenant cluster in any role. Spaces do not count, because they never fail over.
+    pub fn is_idle(&self) -> bool {
+        self.tenants.iter().all(TenantIntent::is_sleeping)
+    }
+}
+
 /// A reference to the `status.operation` of an `AppInstance`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -37,10 +37,9 @@ pub(super) struct AgentOptions {
     /// Seconds for which Raft writes are counted, both without and with the agents
     #[arg(long, default_value = "20")]
     idle_seconds: NonZeroU64,
-    /// Send keep-alives this many times less often, and wait that much longer for them, on a machine that cannot run
-    /// all agents. It also lowers the server's CPU use
+    /// Let agents wait this many times longer for a silent server, on a machine that they overload
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
-    slowdown: u32,
+    patience: u32,
 }
 
 /// Runs the measurement and prints its results.
@@ -49,11 +48,10 @@ pub(super) async fn measure(options: &AgentOptions) -> Result<Targets> {
     raise_file_limit()?;
 
     let mut settings = Settings::default();
-    settings.store.keep_alive *= options.slowdown;
-    settings.store.idle *= options.slowdown;
-    settings.suspect_after *= options.slowdown;
-    settings.watchdog_step *= options.slowdown;
-    println!("agents send a keep-alive every {:?}", settings.store.keep_alive);
+    settings.store.idle *= options.patience;
+    settings.suspect_after *= options.patience;
+    settings.watchdog_step *= options.patience;
+    println!("agents send a keep-alive every {:?}", settings.idle_keep_alive);
 
     let count = options.agents.get();
     let window = Duration::from_secs(options.idle_seconds.get());

@@ -2,8 +2,8 @@
 //! heard.
 //!
 //! A session outlives a dead peer by up to the idle timeout of QUIC. The detector therefore samples the datagram count
-//! of each agent's store connection, on which the agent sends a keep-alive every 400 ms. The hub includes what the
-//! other servers hear, so an agent needs a connection to only one of them.
+//! of each agent's store connection, on which the agent sends a keep-alive every 400 ms, or every 2 s while it is idle.
+//! The hub includes what the other servers hear, so an agent needs a connection to only one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +21,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of agents up to which each change of a session causes a sample at once. A sample visits all agents.
 pub(super) const MAX_PROMPT_AGENTS: usize = 200;
 /// Silence after which an agent counts as disconnected. That alone causes no write, and the longer waits that do are
-/// counted from the start of the silence.
+/// counted from the start of the silence. It also applies to idle agents, so that none remains a target for placement
+/// for longer than a busy one.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Time between two samples above which this server was paused or its clock has jumped. Such a gap is not silence.
 const MAX_GAP: Duration = Duration::from_millis(2500);
@@ -170,6 +171,7 @@ mod tests {
         for (case, samples, expected) in [
             ("healthy", "123456", "+"),
             ("bursts of packet loss", "111222333", "+"),
+            ("idle", "1122334455", "+"),
             ("store connection is replaced", "78--12", "+"),
             ("partition", "1233333", "+2"),
             ("store connection times out first", "1233--xx", "+2"),

@@ -80,9 +80,10 @@ pub(super) async fn connect(
         stores: Default::default(),
         connected_at: dialer.deps.clock.wall(),
         version: welcome.version,
-        wants_state: !dialer.replica.is_empty() && protocol == Protocol::Control,
+        acknowledges_state: !dialer.replica.is_empty() && protocol == Protocol::Control,
         knows_of_drain: AtomicBool::new(false),
         probe: Notify::new(),
+        keep_alive: Notify::new(),
     };
     Ok((Arc::new(link), control))
 }
@@ -228,7 +229,7 @@ async fn read_control(dialer: &Inner, link: &Link, mut reader: FrameReader<QuicR
                 dialer.events.members(&link.server, members);
             }
             Some(Item::Message(Kind::Drain, bytes)) => record_drain(dialer, link, &wire::read(Kind::Drain, bytes)?),
-            Some(Item::Message(Kind::ReplicaAck, bytes)) if link.wants_state => {
+            Some(Item::Message(Kind::ReplicaAck, bytes)) if link.acknowledges_state => {
                 let ack: ReplicaAck = wire::read(Kind::ReplicaAck, bytes)?;
                 link.knows_of_drain.store(ack.is_draining, Ordering::Relaxed);
                 dialer.highest_term.fetch_max(ack.highest_term, Ordering::Relaxed);
@@ -257,8 +258,8 @@ fn record_drain(dialer: &Inner, link: &Link, drain: &Drain) {
     dialer.notify_changed();
 }
 
-/// Reports the generation of the CA bundle and the replica's state. Also probes the server on demand: sends a ping, and
-/// closes the connection if nothing is received in time.
+/// Reports the generation of the CA bundle and the agent's state, and sends keep-alives. Also probes the server on
+/// demand: sends a ping, and closes the connection if nothing is received in time.
 async fn write_control(dialer: &Inner, link: &Link, mut writer: FrameWriter<QuicSend>) -> Result<(), TunnelError> {
     let mut trusted = dialer.trusted.subscribe();
     let mut states = dialer.state.subscribe();
@@ -268,7 +269,12 @@ async fn write_control(dialer: &Inner, link: &Link, mut writer: FrameWriter<Quic
     loop {
         tokio::select! {
             () = link.probe.notified() => {}
-            Ok(()) = states.changed(), if link.wants_state => {
+            () = link.keep_alive.notified() => {
+                frame::put(Kind::Ping, &[], writer.buffer())?;
+                writer.flush().await?;
+                continue;
+            }
+            Ok(()) = states.changed(), if link.protocol == Protocol::Control => {
                 let state = *states.borrow_and_update();
                 wire::put(Kind::ReplicaState, &state, writer.buffer())?;
                 writer.flush().await?;

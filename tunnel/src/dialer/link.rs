@@ -26,10 +26,13 @@ pub(super) struct Link {
     pub(super) stores: [StoreHealth; SLOTS],
     pub(super) connected_at: Timestamp,
     pub(super) version: String,
-    pub(super) wants_state: bool,
+    /// True if the server acknowledges the state of this replica.
+    pub(super) acknowledges_state: bool,
     /// True once the server has acknowledged that this replica is draining.
     pub(super) knows_of_drain: AtomicBool,
     pub(super) probe: Notify,
+    /// Triggers a keep-alive.
+    pub(super) keep_alive: Notify,
 }
 
 impl Link {

@@ -369,6 +369,14 @@ impl Dialer {
         self.inner.trusted.subscribe()
     }
 
+    /// Declares whether the agent is idle, which means that it hosts no awake tenant cluster. An idle agent sends
+    /// keep-alives at [`Settings::idle_keep_alive`], and both ends wait that much longer. Initially, it is not idle.
+    pub fn set_idle(&self, is_idle: bool) {
+        self.inner
+            .state
+            .send_if_modified(|state| std::mem::replace(&mut state.is_idle, is_idle) != is_idle);
+    }
+
     /// Returns the live connections.
     pub fn connections(&self) -> Vec<ConnectionInfo> {
         self.inner.links.read().iter().map(|link| link.info()).collect()

@@ -42,7 +42,7 @@ impl Dialer {
             let links = inner.links.read();
             links
                 .iter()
-                .all(|link| !link.wants_state || link.knows_of_drain.load(Ordering::Relaxed))
+                .all(|link| !link.acknowledges_state || link.knows_of_drain.load(Ordering::Relaxed))
         };
 
         let drained = async {

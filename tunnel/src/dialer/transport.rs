@@ -2,12 +2,13 @@
 
 use super::Inner;
 use super::link::Link;
-use super::watchdog::silence_limit;
+use super::watchdog::{is_idle, silence_limit};
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::identity::Protocol;
 use crate::interface::Transport;
 use crate::quic::{Conn, VerifiedPath};
+use crate::silence::Silence;
 use futures::{FutureExt as _, StreamExt as _};
 use hanse_base::clock::timeout;
 use std::convert::Infallible;
@@ -99,23 +100,22 @@ async fn replace_failed_paths(dialer: &Inner, link: &Link) -> Infallible {
     let settings = &dialer.settings;
     let keep_alive = crate::quic::liveness(settings, link.protocol).keep_alive;
 
-    let mut received = conn.received();
-    let mut silent = Duration::ZERO;
+    let mut silence = Silence::default();
     let mut has_searched = false;
     loop {
         // This is read before the pause, so that the last datagrams of an ended path are processed first.
         let has_ended = conn.path_has_ended();
         clock.sleep(settings.watchdog_step).await;
-        silent += settings.watchdog_step;
-        if conn.received() != received {
-            received = conn.received();
-            silent = Duration::ZERO;
+        let received = conn.received();
+        let allowance = settings.idle_allowance(is_idle(dialer, link));
+        let mut silent = silence.step(received, settings.watchdog_step, allowance);
+        if silent.is_zero() {
             has_searched = false;
         }
 
         if link.check_path.swap(false, Ordering::Relaxed) {
             conn.ping();
-            silent = silent.max(keep_alive);
+            silent = silence.raise_to(keep_alive);
         }
 
         let limit = silence_limit(settings, link.protocol, conn.rtt());

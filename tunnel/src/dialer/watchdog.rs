@@ -6,6 +6,7 @@ use crate::error_code::Code;
 use crate::identity::Protocol;
 use crate::quic::liveness;
 use crate::settings::{Settings, suspect_after};
+use crate::silence::Silence;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -17,32 +18,22 @@ enum Health {
     Dead,
 }
 
-/// Counts consecutive steps in which nothing was received.
-#[derive(Debug, Default)]
-struct SilenceCounter {
-    received: u64,
-    steps: u32,
-}
-
-impl SilenceCounter {
-    /// Advances by one step. `received` is the connection's datagram count, and `limit` the silence after which it is
-    /// suspect.
-    fn step(&mut self, received: u64, step: Duration, limit: Duration) -> Health {
-        if received != self.received {
-            self.received = received;
-            self.steps = 0;
-            return Health::Alive;
-        }
-        self.steps = self.steps.saturating_add(1);
-        let silent = step * self.steps;
+impl Health {
+    /// Returns the health of a connection that is suspect after a silence of `limit`.
+    fn after(silent: Duration, limit: Duration) -> Self {
         if silent >= limit * 2 {
-            Health::Dead
+            Self::Dead
         } else if silent >= limit {
-            Health::Suspect
+            Self::Suspect
         } else {
-            Health::Alive
+            Self::Alive
         }
     }
+}
+
+/// Returns true if `link` is a store connection of an idle agent.
+pub(super) fn is_idle(dialer: &Inner, link: &Link) -> bool {
+    link.protocol == Protocol::Store && dialer.state.borrow().is_idle
 }
 
 /// Returns the silence after which a connection of `protocol` is suspect. Every connection waits as long for the
@@ -53,14 +44,24 @@ pub(super) fn silence_limit(settings: &Settings, protocol: Protocol, rtt: Durati
     liveness(settings, protocol).keep_alive + response_time
 }
 
-/// Monitors a connection, and closes it once it is dead.
+/// Monitors a connection, and closes it once it is dead. It also triggers the keep-alives of an agent that is not idle.
 pub(super) async fn watch(dialer: &Inner, link: &Link) {
     let settings = &dialer.settings;
-    let mut silence = SilenceCounter::default();
+    let step = settings.watchdog_step;
+    let mut silence = Silence::default();
     loop {
-        dialer.deps.clock.sleep(settings.watchdog_step).await;
+        dialer.deps.clock.sleep(step).await;
+        let is_idle = is_idle(dialer, link);
+        let silent = silence.step(link.conn.received(), step, settings.idle_allowance(is_idle));
+
+        // The last datagram may have arrived up to one step before it was counted.
+        let is_due = silent + step >= settings.store.keep_alive;
+        if is_due && !is_idle && link.protocol == Protocol::Store {
+            link.keep_alive.notify_one();
+        }
+
         let limit = silence_limit(settings, link.protocol, link.conn.rtt());
-        let health = silence.step(link.conn.received(), settings.watchdog_step, limit);
+        let health = Health::after(silent, limit);
         let suspect = health != Health::Alive;
         if link.suspect.swap(suspect, Ordering::Relaxed) != suspect {
             dialer.notify_changed();
@@ -76,19 +77,22 @@ pub(super) async fn watch(dialer: &Inner, link: &Link) {
 mod tests {
     use super::*;
 
-    const STEP: Duration = Duration::from_millis(200);
     const LIMIT: Duration = Duration::from_secs(1);
 
     #[test]
-    fn silence_leads_to_suspect_then_dead_and_traffic_resets_it() {
-        let mut silence = SilenceCounter::default();
-        assert_eq!(silence.step(1, STEP, LIMIT), Health::Alive);
-        let seen: Vec<Health> = (0..10).map(|_| silence.step(1, STEP, LIMIT)).collect();
-        assert!(seen[..4].iter().all(|health| *health == Health::Alive));
-        assert!(seen[4..9].iter().all(|health| *health == Health::Suspect));
-        assert_eq!(seen[9], Health::Dead);
-        assert_eq!(silence.step(2, STEP, LIMIT), Health::Alive);
-        assert_eq!(silence.step(2, STEP, LIMIT), Health::Alive);
+    fn silence_leads_to_suspect_then_dead() {
+        for (millis, expected) in [
+            (800, Health::Alive),
+            (1000, Health::Suspect),
+            (1800, Health::Suspect),
+            (2000, Health::Dead),
+        ] {
+            assert_eq!(
+                Health::after(Duration::from_millis(millis), LIMIT),
+                expected,
+                "{millis}"
+            );
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use super::session::Session;
 use crate::error_code::Code;
 use crate::identity::Protocol;
 use crate::settings::suspect_after;
+use crate::silence::Silence;
 use crate::wire::{ReplicaAck, ReplicaState, Target};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -62,6 +63,12 @@ impl AgentSessions {
     pub(super) fn datagrams(&self) -> Option<u64> {
         let counts = self.of(Protocol::Store).map(|session| session.conn.received());
         Some(self.past_datagrams + counts.reduce(|sum, count| sum + count)?)
+    }
+
+    /// Returns whether all replicas have declared themselves idle, or `None` if none has a control session.
+    pub(super) fn is_idle(&self) -> Option<bool> {
+        let replicas = self.of(Protocol::Control).map(|control| control.state.lock().is_idle);
+        replicas.reduce(|all, is_idle| all && is_idle)
     }
 
     fn highest_term(&self) -> u64 {
@@ -142,19 +149,19 @@ impl Inner {
             let mut stores = agent.of(Protocol::Store);
             stores.any(|other| !other.is_silent.load(Ordering::Relaxed))
         };
+        // Without a control session, the replica cannot tell.
+        let may_be_idle = |agent: &AgentSessions| {
+            let control = agent.sibling(store, Protocol::Control);
+            control.is_none_or(|control| control.state.lock().is_idle)
+        };
 
-        let mut received = 0;
-        let mut silent = Duration::ZERO;
+        let mut silence = Silence::default();
         let mut silent_alone = Duration::ZERO;
         loop {
             self.deps.clock.sleep(step).await;
             let limit = suspect_after(settings.suspect_after, settings.store.keep_alive, store.conn.rtt());
-            let before = std::mem::replace(&mut received, store.conn.received());
-            silent = if received == before {
-                silent + step
-            } else {
-                Duration::ZERO
-            };
+            let allowance = settings.idle_allowance(self.with_agent(store, may_be_idle));
+            let silent = silence.step(store.conn.received(), step, allowance);
 
             let is_silent = silent >= limit;
             if store.is_silent.swap(is_silent, Ordering::Relaxed) != is_silent {
@@ -163,7 +170,8 @@ impl Inner {
 
             let is_alone = is_silent && self.with_agent(store, is_any_heard);
             silent_alone = if is_alone { silent_alone + step } else { Duration::ZERO };
-            if silent_alone >= limit {
+            // After a failure of the network, idle replicas fall silent up to one of their intervals apart.
+            if silent_alone >= limit + allowance {
                 break;
             }
         }

@@ -231,7 +231,12 @@ impl Connector {
     }
 
     fn config(&self, tls: &rustls::ClientConfig, protocol: Protocol) -> Result<quinn::ClientConfig, TunnelError> {
-        let liveness = liveness(&self.settings, protocol);
+        let mut liveness = liveness(&self.settings, protocol);
+        if protocol == Protocol::Store {
+            // The library cannot change the interval later, so the watchdog of a busy agent sends the others.
+            liveness.keep_alive = self.settings.idle_keep_alive;
+        }
+
         let keep_alive = protocol != Protocol::Enrol;
         client_config(
             tls,

@@ -25,6 +25,7 @@ mod bodies;
 mod certificates;
 mod enrolment;
 mod fallback;
+mod keep_alives;
 mod nodes;
 mod peers;
 mod relay;

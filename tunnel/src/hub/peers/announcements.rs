@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Maximum time between announcements. It exceeds the keep-alive interval of a store connection, so a live agent is
-/// heard in every interval.
+/// heard in every interval unless it is idle.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum time between announcements, so that a burst of new sessions is announced once.
 const DEBOUNCE: Duration = Duration::from_millis(50);
@@ -85,6 +85,7 @@ fn local_agents(hub: &Inner) -> Agents {
         Some(Presence {
             key: newest.key.clone(),
             has_control: best.is_some(),
+            is_idle: agent.is_idle().unwrap_or(false),
             penalty: best.map_or(0, |(_, penalty)| penalty),
             leader_penalty: agent.best(Recipient::Leader).map_or(0, |(_, penalty)| penalty),
         })

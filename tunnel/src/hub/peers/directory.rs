@@ -20,6 +20,9 @@ pub(super) struct Presence {
     /// False if it has only a store connection.
     #[prost(bool, tag = "2")]
     pub(super) has_control: bool,
+    /// True if it has declared itself idle, and sends fewer keep-alives.
+    #[prost(bool, tag = "3")]
+    pub(super) is_idle: bool,
     /// Penalty of its most suitable replica for a request that any replica can serve.
     #[prost(uint32, tag = "4")]
     pub(super) penalty: u32,
@@ -164,6 +167,12 @@ impl Directory {
             .values()
             .flat_map(|peer| &peer.agents)
             .filter(|(_, agent)| agent.has_control)
+    }
+
+    /// Returns true if the agent of `cluster` has told another server that it is idle.
+    pub(super) fn is_idle(&self, cluster: &str) -> bool {
+        let mut announced = self.peers.values().filter_map(|peer| peer.agents.get(cluster));
+        announced.any(|agent| agent.is_idle)
     }
 
     /// Returns true if the agent of `cluster` is expected at another server soon.

@@ -53,20 +53,25 @@ impl Hub {
     /// Returns true if any server has recently received a keep-alive from the agent of `cluster`.
     pub(in crate::hub) fn is_heard(&self, cluster: &str) -> bool {
         let inner = &self.inner;
-        let (received, rtt) = {
+        let (received, rtt, is_idle) = {
             let sessions = inner.sessions.read();
             let agent = sessions.get(cluster);
             let stores = agent.into_iter().flat_map(|agent| agent.of(Protocol::Store));
             let rtt = stores.map(|store| store.conn.rtt()).max();
-            (agent.and_then(AgentSessions::datagrams), rtt.unwrap_or_default())
+            let is_idle = agent.and_then(AgentSessions::is_idle);
+            (
+                agent.and_then(AgentSessions::datagrams),
+                rtt.unwrap_or_default(),
+                is_idle,
+            )
         };
 
-        let limit = suspect_after(inner.settings.suspect_after, inner.settings.store.keep_alive, rtt);
-        let silence = inner
-            .peers
-            .directory
-            .read()
-            .silence(cluster, received, inner.deps.clock.mono());
+        let settings = &inner.settings;
+        let directory = inner.peers.directory.read();
+        let allowance = settings.idle_allowance(is_idle.unwrap_or_else(|| directory.is_idle(cluster)));
+        let limit = suspect_after(settings.suspect_after, settings.store.keep_alive, rtt) + allowance;
+
+        let silence = directory.silence(cluster, received, inner.deps.clock.mono());
         silence.is_some_and(|silence| silence < limit)
     }
 
