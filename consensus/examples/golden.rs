@@ -114,9 +114,9 @@ async fn restore(node: &Node) {
             Action::End(RestoreEnd { keys: 2 }),
         ];
 
-        for (step, action) in (0u64..).zip(actions).take(steps) {
+        for action in actions.into_iter().take(steps) {
             let action = Some(action);
-            let command = RestoreSpace { id: 5, step, action };
+            let command = RestoreSpace { id: 5, action };
             tenants.restore(&access, command).await.unwrap();
         }
     }

@@ -15,6 +15,7 @@ use hanse_base::rng::SharedRng;
 use hanse_base::supervisor::{Supervisor, TaskKind};
 use hanse_meta::{HostFence, StoreLimits};
 use hanse_state::engine::LogWriter;
+use hanse_state::mvcc::budget::max_bytes_copied;
 use hanse_state::mvcc::limits::limits_command;
 use hanse_state::mvcc::{Machine, check_audited, check_range, check_txn, is_read_only, is_serializable, may_grow};
 use hanse_state::pb::CommandResult;
@@ -216,12 +217,13 @@ impl ReplicatedStore {
                 per_second: self.write_rate_limit(space),
             },
         };
-        // Every member executes the reads of a transaction, so they count too.
+        // Every member executes the reads of a transaction and the copies of a restore, so they count too.
         let read_weight = match &op {
             Op::Txn(txn) => {
                 let space = space.clone();
                 self.machine().read_weight(&Access { space, epoch }, txn)
             }
+            Op::RestoreSpace(step) => usize::try_from(max_bytes_copied(step)).unwrap_or(usize::MAX),
             _ => 0,
         };
 

@@ -14,3 +14,6 @@ pub const MAX_REQUEST_BYTES: usize = 1_572_864;
 pub const MAX_LEASE_TTL: i64 = 9_000_000_000;
 /// Minimum lease TTL in seconds. This is etcd's minimum with its default election timeout.
 pub const MIN_LEASE_TTL: i64 = 2;
+/// Size of the keys that a step of a restore copies from another key space, counted like the `live_bytes` of that. The
+/// step ends with the key that reaches this size. All members must use the same value.
+pub const RESTORE_COPY_BYTES: u64 = 2 << 20;

@@ -146,12 +146,11 @@ pub trait Store: Send + Sync + 'static {
     /// Returns an error if the key space was dropped, or the write fails.
     async fn set_limits(&self, tenant: &str, limits: StoreLimits) -> Result<(), StoreError>;
     /// Executes one step of restoring a tenant's key space from a backup (see `mvcc::stage::restore`). Returns
-    /// the revision assigned to the step's keys.
+    /// the group's revision after it.
     ///
     /// # Errors
     ///
-    /// Returns an error if the step is invalid, fenced or out of sequence, or the write
-    /// fails.
+    /// Returns an error if the step is invalid or fenced, its restore is not in progress, or the write fails.
     async fn restore(&self, access: &Access, step: pb::command::RestoreSpace) -> Result<i64, StoreError>;
     /// Permanently deletes a tenant's key space. The tenant ID is never reused.
     ///

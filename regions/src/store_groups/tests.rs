@@ -327,7 +327,6 @@ async fn sealed_copy_serves_again_if_a_repair_has_lost_the_data() {
     // A repair from a replica that had not received the key space closes it with this ID.
     let lose = RestoreSpace {
         id: u64::MAX,
-        step: 0,
         action: Some(restore_space::Action::Begin(RestoreBegin {})),
     };
     unlinked(&sim, LOCAL)
@@ -367,13 +366,12 @@ async fn sealed_copy_is_kept_during_a_restore_in_the_new_group() {
 
     let target = unlinked(&sim, LOCAL);
     let access = Access::tenant(&tenant);
-    let restore = |step, action| RestoreSpace {
+    let restore = |action| RestoreSpace {
         id: 1,
-        step,
         action: Some(action),
     };
     let begin = restore_space::Action::Begin(RestoreBegin {});
-    target.restore(&access, restore(0, begin)).await.unwrap();
+    target.restore(&access, restore(begin)).await.unwrap();
 
     sim.groups[1].set(LinkState::Open);
     sim.advance(Duration::from_secs(30)).await;
@@ -381,7 +379,7 @@ async fn sealed_copy_is_kept_during_a_restore_in_the_new_group() {
     assert_eq!(source.ownership(), Ownership::Sealed);
 
     let end = restore_space::Action::End(RestoreEnd { keys: 0 });
-    target.restore(&access, restore(1, end)).await.unwrap();
+    target.restore(&access, restore(end)).await.unwrap();
     sim.advance(Duration::from_secs(20)).await;
     assert_stored(&sim, "shop", LOCAL, "eu-local").await;
 }

@@ -171,7 +171,7 @@ pub fn assign(
             batch.delete_range(family, prefix.clone(), keys::prefix_end(&prefix));
         }
         record.compact_revision = revision;
-        record.restore = (part != Part::None).then(|| RestoreState::in_progress(AWAITING_RESTORE, 0, revision));
+        record.restore = (part != Part::None).then(|| RestoreState::in_progress(AWAITING_RESTORE));
     }
 
     record.fence = record.fence.raised_to(fence);

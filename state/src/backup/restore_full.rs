@@ -141,8 +141,7 @@ fn write_space(group: &Group, name: &KeySpace, header: &Space, compact_revision:
         },
         excess_bytes: header.excess_bytes,
         // A partially restored key space stays closed until it is restored again.
-        restore: (header.restore_id != 0)
-            .then(|| RestoreState::in_progress(header.restore_id, header.restore_step, header.restore_revision)),
+        restore: (header.restore_id != 0).then(|| RestoreState::in_progress(header.restore_id)),
     };
 
     batch.put(

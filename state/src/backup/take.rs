@@ -139,8 +139,6 @@ fn write_space(
         limit_writes_per_second: record.limits.writes_per_second,
         excess_bytes: record.excess_bytes,
         restore_id: in_progress.map_or(0, |restore| restore.id),
-        restore_step: in_progress.map_or(0, |restore| restore.step),
-        restore_revision: in_progress.map_or(0, |restore| restore.revision),
     };
     emit(encoder.frame(Frame::Space(header)))?;
 

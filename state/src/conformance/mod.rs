@@ -55,6 +55,8 @@ pub async fn store_suite(store: Arc<dyn Store>, prefix: &str) {
         spaces::dropped(&tenant("space-dropped")).await;
         spaces::hashes(&tenant("hash-a"), &tenant("hash-b")).await;
         spaces::restored(&tenant("restored-a"), &tenant("restored-b")).await;
+        let target = tenant("copy-target");
+        Box::pin(spaces::restored_from_another_space(&target, &tenant("copy-source"))).await;
         spaces::limits(&tenant("limits-a"), &tenant("limits-b")).await;
         spaces::alarms(&tenant("alarm-a"), &tenant("alarm-b")).await;
     };

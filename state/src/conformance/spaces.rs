@@ -2,9 +2,10 @@
 
 use super::helpers::{Tenant, delete_op, put_op, range, txn, watch_from, with_timeout};
 use crate::error::StoreError;
+use crate::mvcc::RESTORE_COPY_BYTES;
 use crate::pb;
 use crate::pb::command::restore_space::Action;
-use crate::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
+use crate::pb::command::{RestoreBegin, RestoreCopy, RestoreEnd, RestoreRows, RestoreSpace};
 use crate::store::{Access, WatchItem};
 use hanse_meta::{HostFence, StoreLimits};
 
@@ -136,10 +137,9 @@ pub(super) async fn dropped(t: &Tenant) {
 }
 
 /// Executes one restore step.
-async fn restore(t: &Tenant, step: u64, action: Action) -> Result<i64, StoreError> {
+async fn restore(t: &Tenant, action: Action) -> Result<i64, StoreError> {
     let command = RestoreSpace {
         id: 7,
-        step,
         action: Some(action),
     };
     with_timeout("a step of a restore", t.store.restore(&t.access, command)).await
@@ -150,7 +150,7 @@ pub(super) async fn restored(t: &Tenant, other: &Tenant) {
     let seen = t.put("kept", "1").await;
     let mut events = t.watch(watch_from("\0", 0)).await;
 
-    restore(t, 0, Action::Begin(RestoreBegin {})).await.unwrap();
+    restore(t, Action::Begin(RestoreBegin {})).await.unwrap();
     let closed = Some(StoreError::Restoring(t.access.space.tenant().to_owned()));
     assert_eq!(t.try_range(range("kept", "")).await.err(), closed);
     assert_eq!(
@@ -169,8 +169,8 @@ pub(super) async fn restored(t: &Tenant, other: &Tenant) {
         lease: 0,
     };
     let rows = RestoreRows { keys: vec![kv] };
-    let revision = restore(t, 1, Action::Rows(rows)).await.unwrap();
-    let opened = restore(t, 2, Action::End(RestoreEnd { keys: 1 })).await.unwrap();
+    let revision = restore(t, Action::Rows(rows)).await.unwrap();
+    let opened = restore(t, Action::End(RestoreEnd { keys: 1 })).await.unwrap();
     assert!(opened > revision && revision > seen, "{opened} > {revision} > {seen}");
 
     let all = t.range(range("\0", "\0")).await;
@@ -186,6 +186,49 @@ pub(super) async fn restored(t: &Tenant, other: &Tenant) {
     let next = t.put("kept", "next").await;
     assert!(next > opened);
     assert_eq!(other.get("meanwhile").await.unwrap().value, "1");
+}
+
+pub(super) async fn restored_from_another_space(t: &Tenant, source: &Tenant) {
+    // The first step ends with the eighth of these values.
+    let large = "v".repeat(usize::try_from(RESTORE_COPY_BYTES / 8).unwrap());
+    for number in 0..9 {
+        source.put(&format!("key-{number}"), &large).await;
+    }
+    source.put("key-8", "changed").await;
+    source.put("deleted", "1").await;
+    let delete = txn(vec![], vec![delete_op("deleted", "")], vec![]);
+    source.try_txn(delete).await.unwrap();
+    let seen = t.put("old", "1").await;
+
+    let copy_from = |from: &Tenant| {
+        let source = from.access.space.tenant().to_owned();
+        Action::Copy(RestoreCopy { source })
+    };
+    let end = || Action::End(RestoreEnd { keys: 9 });
+    let assert_rejected = |result: Result<i64, StoreError>| {
+        assert!(matches!(result, Err(StoreError::RestoreRejected(_))), "{result:?}");
+    };
+
+    assert_rejected(restore(t, copy_from(source)).await);
+    restore(t, Action::Begin(RestoreBegin {})).await.unwrap();
+    assert_rejected(restore(t, copy_from(t)).await);
+    restore(t, copy_from(source)).await.unwrap();
+    assert_rejected(restore(t, end()).await);
+
+    // One of these finds nothing left to copy.
+    let steps = [restore(t, copy_from(source)), restore(t, copy_from(source))];
+    futures::future::try_join_all(steps).await.unwrap();
+    restore(t, end()).await.unwrap();
+    assert_rejected(restore(t, copy_from(source)).await);
+
+    let originals = source.range(range("\0", "\0")).await.kvs;
+    let copies = t.range(range("\0", "\0")).await.kvs;
+    assert_eq!(copies.len(), originals.len());
+    for (copy, mut original) in copies.into_iter().zip(originals) {
+        assert!(copy.mod_revision > seen, "revisions must not be reused");
+        original.mod_revision = copy.mod_revision;
+        assert!(copy == original, "{:?} differs", copy.key);
+    }
 }
 
 pub(super) async fn hashes(a: &Tenant, b: &Tenant) {

@@ -13,8 +13,8 @@ use crate::keys::KeySpace;
 use crate::mvcc::cost::{change_cost, read_cost, step_cost};
 use crate::mvcc::index::{Index, KeyRange, Version};
 use crate::mvcc::view::{View, published_view, read_extent};
-use crate::mvcc::{MAX_REQUEST_BYTES, Machine};
-use crate::pb::command::command::Op;
+use crate::mvcc::{MAX_REQUEST_BYTES, Machine, RESTORE_COPY_BYTES};
+use crate::pb::command::{RestoreSpace, command::Op, restore_space};
 use crate::pb::{self, Command, compare::CompareTarget, request_op::Request};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -234,12 +234,21 @@ fn max_range_read(range_end: &Bytes, reads_values: bool) -> u64 {
     }
 }
 
+/// Returns an upper bound on the stored bytes that a step of a restore copies from another key space.
+pub fn max_bytes_copied(step: &RestoreSpace) -> u64 {
+    match step.action {
+        Some(restore_space::Action::Copy(_)) => RESTORE_COPY_BYTES + MAX_VALUE,
+        _ => 0,
+    }
+}
+
 /// Returns an upper bound on the stored bytes that applying a command reads. They stay in memory until its batch has
 /// been applied, so callers limit the sum over a batch.
 pub fn max_bytes_read(command: &Command) -> u64 {
     let txn = match &command.op {
         Some(Op::Txn(txn)) => Some(txn),
         Some(Op::AuditedTxn(audited)) => audited.txn.as_ref(),
+        Some(Op::RestoreSpace(step)) => return max_bytes_copied(step),
         _ => None,
     };
     let budget = if command.tenant.is_empty() {

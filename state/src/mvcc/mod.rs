@@ -46,7 +46,9 @@ mod validate;
 mod view;
 mod watch;
 
-pub use crate::request_limits::{MAX_LEASE_TTL, MAX_REQUEST_BYTES, MAX_TXN_DEPTH, MAX_TXN_OPS, MIN_LEASE_TTL};
+pub use crate::request_limits::{
+    MAX_LEASE_TTL, MAX_REQUEST_BYTES, MAX_TXN_DEPTH, MAX_TXN_OPS, MIN_LEASE_TTL, RESTORE_COPY_BYTES,
+};
 pub use alarm::may_grow;
 pub use audit::{MAX_EVENT_BYTES, MAX_EVENTS, check_audited};
 pub(crate) use transfer::MAX_PAGE_BYTES;

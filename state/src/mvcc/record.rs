@@ -239,45 +239,17 @@ pub(crate) const AWAITING_RESTORE: u64 = u64::MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RestoreState {
     pub(crate) id: u64,
-    /// The last completed step.
-    pub(crate) step: u64,
-    /// The revision that the last step returned.
-    pub(crate) revision: i64,
     pub(crate) done: bool,
 }
 
 impl RestoreState {
-    /// Returns the state of an unfinished restore whose last completed step is `step`.
-    pub(crate) const fn in_progress(id: u64, step: u64, revision: i64) -> Self {
-        Self {
-            id,
-            step,
-            revision,
-            done: false,
-        }
+    /// Returns the state of an unfinished restore.
+    pub(crate) const fn in_progress(id: u64) -> Self {
+        Self { id, done: false }
     }
 
     pub(crate) const fn is_done(&self) -> bool {
         self.done
-    }
-
-    fn to_fields(self) -> [i64; 4] {
-        let Self {
-            id,
-            step,
-            revision,
-            done,
-        } = self;
-        [id.cast_signed(), step.cast_signed(), revision, i64::from(done)]
-    }
-
-    const fn from_fields([id, step, revision, done]: [i64; 4]) -> Self {
-        Self {
-            id: id.cast_unsigned(),
-            step: step.cast_unsigned(),
-            revision,
-            done: done != 0,
-        }
     }
 }
 
@@ -311,7 +283,8 @@ impl SpaceRecord {
 
         out.push(u8::from(self.restore.is_some()));
         if let Some(restore) = self.restore {
-            out.extend(restore.to_fields().into_iter().flat_map(i64::to_be_bytes));
+            out.extend(restore.id.to_be_bytes());
+            out.push(u8::from(restore.done));
         }
 
         for alarm in &self.alarms {
@@ -339,13 +312,10 @@ impl SpaceRecord {
 
         let mut restore = None;
         if fields.read_u8()? != 0 {
-            let numbers = [
-                fields.read_i64()?,
-                fields.read_i64()?,
-                fields.read_i64()?,
-                fields.read_i64()?,
-            ];
-            restore = Some(RestoreState::from_fields(numbers));
+            restore = Some(RestoreState {
+                id: fields.read_i64()?.cast_unsigned(),
+                done: fields.read_u8()? != 0,
+            });
         }
 
         let mut alarms = BTreeSet::new();
@@ -391,9 +361,9 @@ mod tests {
         #[test]
         fn space_record_round_trips(
             compact_revision: i64, fence: (u64, u64), alarms: BTreeSet<(u64, i32)>, limits: (u64, u64, u32),
-            restore: Option<(i64, i64, i64, bool)>, floor: Option<i64>, excess_bytes: Option<u64>,
+            restore: Option<(u64, bool)>, floor: Option<i64>, excess_bytes: Option<u64>,
         ) {
-            let restore = restore.map(|(id, step, revision, done)| RestoreState::from_fields([id, step, revision, i64::from(done)]));
+            let restore = restore.map(|(id, done)| RestoreState { id, done });
             let limits = StoreLimits { bytes: limits.0, keys: limits.1, writes_per_second: limits.2 };
             let alarms = alarms.into_iter().map(|(member, kind)| Alarm { member, kind }).collect();
             let fence = HostFence { epoch: fence.0, revoked_through: fence.1 };

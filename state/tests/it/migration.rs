@@ -382,7 +382,6 @@ async fn move_of_a_key_space_that_awaits_a_restore_is_aborted() {
 
         let begin = RestoreSpace {
             id: 1,
-            step: 0,
             action: Some(restore_space::Action::Begin(RestoreBegin {})),
         };
         let begun = spaces(&source).restore(&tenant(), begin).await;

@@ -6,7 +6,7 @@ use hanse_state::backup::format::BackupEntry;
 use hanse_state::backup::{BackupReader, Header, KeySpace, Scope, extract, take, verify};
 use hanse_state::engine::{MemoryEngine, SharedEngine};
 use hanse_state::pb::command::restore_space::Action;
-use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
+use hanse_state::pb::command::{RestoreBegin, RestoreCopy, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, GroupId, LocalStore, Store, StoreError, WatchItem, WatchRequest};
 use hanse_testkit::TIMEOUT;
@@ -63,11 +63,8 @@ impl TestEnv {
 
         let keys = rows.keys.len() as u64;
         self.store().restore(access, begin(1)).await.unwrap();
-        self.store()
-            .restore(access, step(1, 1, Action::Rows(rows)))
-            .await
-            .unwrap();
-        self.store().restore(access, end(1, 2, keys)).await.unwrap()
+        self.store().restore(access, step(1, Action::Rows(rows))).await.unwrap();
+        self.store().restore(access, end(1, keys)).await.unwrap()
     }
 
     async fn all(&self, access: &Access) -> pb::RangeResponse {
@@ -214,16 +211,16 @@ async fn restored_space_gets_new_revisions_and_its_watches_end() {
     env.fixture.stop().await;
 }
 
-fn step(id: u64, step: u64, action: Action) -> RestoreSpace {
+fn step(id: u64, action: Action) -> RestoreSpace {
     let action = Some(action);
-    RestoreSpace { id, step, action }
+    RestoreSpace { id, action }
 }
 
 fn begin(id: u64) -> RestoreSpace {
-    step(id, 0, Action::Begin(RestoreBegin {}))
+    step(id, Action::Begin(RestoreBegin {}))
 }
 
-fn row(id: u64, number: u64, key: &str) -> RestoreSpace {
+fn row(id: u64, key: &str) -> RestoreSpace {
     let kv = pb::KeyValue {
         key: key.to_owned().into(),
         create_revision: 1,
@@ -233,11 +230,11 @@ fn row(id: u64, number: u64, key: &str) -> RestoreSpace {
         lease: 0,
     };
     let rows = RestoreRows { keys: vec![kv] };
-    step(id, number, Action::Rows(rows))
+    step(id, Action::Rows(rows))
 }
 
-fn end(id: u64, number: u64, keys: u64) -> RestoreSpace {
-    step(id, number, Action::End(RestoreEnd { keys }))
+fn end(id: u64, keys: u64) -> RestoreSpace {
+    step(id, Action::End(RestoreEnd { keys }))
 }
 
 /// Asserts that every tenant request fails with a retryable error.
@@ -271,21 +268,15 @@ async fn space_stays_closed_during_restore_and_across_restart() {
     put(env.store(), &t, "a", "old").await;
     env.store().restore(&Access::tenant("t"), begin(1)).await.unwrap();
     assert_closed(env.store(), &t).await;
-    let first = env
-        .store()
-        .restore(&Access::tenant("t"), row(1, 1, "k1"))
-        .await
-        .unwrap();
+    let first = env.store().restore(&Access::tenant("t"), row(1, "k1")).await.unwrap();
     assert_eq!(
-        env.store().restore(&Access::tenant("t"), row(1, 1, "k1")).await,
+        env.store().restore(&Access::tenant("t"), row(1, "k1")).await,
         Ok(first),
         "a repeated step returns the same result"
     );
     let assert_rejected = |result| assert!(matches!(result, Err(StoreError::RestoreRejected(_))), "{result:?}");
-    assert_rejected(env.store().restore(&Access::tenant("t"), row(1, 3, "k2")).await);
-    assert_rejected(env.store().restore(&Access::tenant("t"), row(2, 2, "k2")).await);
-    assert_rejected(env.store().restore(&Access::tenant("t"), row(1, 2, "k1")).await);
-    assert_rejected(env.store().restore(&Access::tenant("t"), end(1, 2, 7)).await);
+    assert_rejected(env.store().restore(&Access::tenant("t"), row(2, "k2")).await);
+    assert_rejected(env.store().restore(&Access::tenant("t"), end(1, 7)).await);
     // A backup taken during the restore must be recognised as incomplete.
     let partial = env.backup(&Scope::Groups(vec![GroupId::TENANTS]), None);
     assert!(verify(partial.as_slice()).unwrap().spaces[0].closed);
@@ -295,23 +286,14 @@ async fn space_stays_closed_during_restore_and_across_restart() {
     let fixture = Fixture::with_engine(Arc::clone(&engine));
     let env = TestEnv { fixture, engine };
     assert_closed(env.store(), &t).await;
-    env.store()
-        .restore(&Access::tenant("t"), row(1, 2, "k2"))
-        .await
-        .unwrap();
+    env.store().restore(&Access::tenant("t"), row(1, "k2")).await.unwrap();
     // A second restore supersedes the first, whose further steps are rejected.
     env.store().restore(&Access::tenant("t"), begin(2)).await.unwrap();
-    assert_rejected(env.store().restore(&Access::tenant("t"), end(1, 3, 2)).await);
-    env.store()
-        .restore(&Access::tenant("t"), row(2, 1, "only"))
-        .await
-        .unwrap();
+    assert_rejected(env.store().restore(&Access::tenant("t"), end(1, 2)).await);
+    env.store().restore(&Access::tenant("t"), row(2, "only")).await.unwrap();
     assert_closed(env.store(), &t).await;
-    let opened = env.store().restore(&Access::tenant("t"), end(2, 2, 1)).await.unwrap();
-    assert_eq!(
-        env.store().restore(&Access::tenant("t"), end(2, 2, 1)).await,
-        Ok(opened)
-    );
+    let opened = env.store().restore(&Access::tenant("t"), end(2, 1)).await.unwrap();
+    assert_eq!(env.store().restore(&Access::tenant("t"), end(2, 1)).await, Ok(opened));
     let all = env.all(&t).await;
     assert_eq!(all.kvs.iter().map(|kv| kv.key.clone()).collect::<Vec<_>>(), ["only"]);
     put(env.store(), &t, "only", "more").await;
@@ -319,6 +301,54 @@ async fn space_stays_closed_during_restore_and_across_restart() {
     env.store().drop_space("t").await.unwrap();
     let gone = env.store().range(&t, range("a")).await;
     assert!(matches!(gone, Err(StoreError::Fenced { .. })), "{gone:?}");
+    env.fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn steps_may_overtake_each_other_and_be_repeated_late() {
+    let env = TestEnv::new();
+    let store = env.store();
+    let t = Access::tenant("t");
+    for command in [
+        begin(1),
+        row(1, "c"),
+        row(1, "a"),
+        begin(1),
+        row(1, "c"),
+        row(1, "b"),
+        end(1, 3),
+    ] {
+        store.restore(&t, command).await.unwrap();
+    }
+    put(store, &t, "a", "acknowledged").await;
+
+    store.restore(&t, begin(1)).await.unwrap();
+    let late = store.restore(&t, row(1, "d")).await;
+    assert!(matches!(late, Err(StoreError::RestoreRejected(_))), "{late:?}");
+
+    let values = Vec::from_iter(env.all(&t).await.kvs.into_iter().map(|kv| kv.value));
+    assert_eq!(values, ["acknowledged", "v", "v"]);
+    env.fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_an_open_key_space_of_a_tenant_is_copied() {
+    let env = TestEnv::new();
+    let store = env.store();
+    put(store, &Access::tenant("dropped"), "a", "1").await;
+    store.drop_space("dropped").await.unwrap();
+    store.restore(&Access::tenant("closed"), begin(1)).await.unwrap();
+
+    let t = Access::tenant("t");
+    store.restore(&t, begin(1)).await.unwrap();
+    for source in ["dropped", "closed", ""] {
+        let copy = Action::Copy(RestoreCopy { source: source.into() });
+        let result = store.restore(&t, step(1, copy)).await;
+        assert!(
+            matches!(result, Err(StoreError::RestoreRejected(_))),
+            "{source}: {result:?}"
+        );
+    }
     env.fixture.stop().await;
 }
 

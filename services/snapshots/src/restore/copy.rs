@@ -5,23 +5,32 @@ use super::external::detach;
 use super::rules::{MACHINE_PREFIXES, Mode, Treatment, treatment};
 use crate::contents::Contents;
 use bytes::Bytes;
+use futures::future::{BoxFuture, try_join, try_join_all};
+use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt as _};
 use hanse_api::fleet::{HostFence, TenantStoreSpec};
 use hanse_base::clock::SharedClock;
 use hanse_base::rng::SharedRng;
 use hanse_controller::secret_cipher::SecretCipher;
 use hanse_controller::{StepCtx, StepError};
 use hanse_crypto::seal::Sealer;
+use hanse_state::mvcc::RESTORE_COPY_BYTES;
 use hanse_state::pb::command::restore_space::Action;
-use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
+use hanse_state::pb::command::{RestoreBegin, RestoreCopy, RestoreEnd, RestoreRows, RestoreSpace, SpaceState};
 use hanse_state::pb::{self, KeyValue, request_op::Request};
 use hanse_state::{Access, KeySpaces, StoreError, keys};
 use prost::Message as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 /// Maximum size of the keys and values in one log entry, unless it has only one key.
 const STEP_BYTES: usize = 1 << 20;
+/// Maximum number of log entries in flight.
+const MAX_WINDOW: usize = 8;
+/// Duration of a step beyond which fewer are sent at once. On a slow link, a full window would delay the other tenants
+/// of the group, and steps would time out and be sent twice.
+const SLOW_STEP: Duration = Duration::from_secs(1);
 /// Number of keys in one read. Each value may be about a megabyte.
 const PAGE_KEYS: usize = 64;
 /// Number of keys in one read without values.
@@ -60,10 +69,6 @@ struct Writer<'a> {
     target: Access,
     /// Random ID by which the store tells the steps of this writer from those of another.
     id: u64,
-    next_step: u64,
-    pending: RestoreRows,
-    pending_bytes: usize,
-    keys: u64,
 }
 
 impl<'a> Writer<'a> {
@@ -76,39 +81,88 @@ impl<'a> Writer<'a> {
 
         let mut id = [0; 8];
         ctx.rng.fill(&mut id);
-        let mut writer = Self {
+        let writer = Self {
             ctx,
             target: target.clone(),
             id: u64::from_be_bytes(id).max(1),
-            next_step: 0,
-            pending: RestoreRows::default(),
-            pending_bytes: 0,
-            keys: 0,
         };
         writer.execute(Action::Begin(RestoreBegin {})).await?;
         Ok(writer)
     }
 
-    /// Executes the next step. Steps are idempotent, so it is retried until its outcome is known.
-    async fn execute(&mut self, action: Action) -> Result<(), StoreError> {
+    /// Executes a step, and returns the time that it took. Steps can be repeated, so it is retried until its outcome is
+    /// known.
+    async fn execute(&self, action: Action) -> Result<Duration, StoreError> {
         let step = RestoreSpace {
             id: self.id,
-            step: self.next_step,
             action: Some(action),
         };
 
         let clock = &self.ctx.clock;
-        let deadline = clock.mono() + RETRY_TIMEOUT;
+        let started = clock.mono();
         while let Err(error) = self.ctx.tenants.restore(&self.target, step.clone()).await {
-            if !error.retryable() || clock.mono() >= deadline {
+            if !error.retryable() || clock.mono() >= started + RETRY_TIMEOUT {
                 return Err(error);
             }
-            tracing::debug!(tenant = self.target.space.tenant(), step.step, %error, "retrying restore step");
+            tracing::debug!(tenant = self.target.space.tenant(), %error, "retrying restore step");
             clock.sleep(RETRY_DELAY).await;
         }
+        Ok(clock.mono().saturating_sub(started))
+    }
 
-        self.next_step += 1;
-        Ok(())
+    /// Executes `steps`, several at a time. The store accepts them in any order.
+    async fn fill(&self, steps: BoxStream<'_, Action>) -> Result<(), StoreError> {
+        let mut steps = steps.fuse();
+        let mut in_flight = FuturesUnordered::<BoxFuture<'_, Result<Duration, StoreError>>>::new();
+        let mut window = 1;
+        loop {
+            let may_send = in_flight.len() < window;
+            tokio::select! {
+                biased;
+                Some(duration) = in_flight.next() => window = next_window(window, duration?),
+                Some(step) = steps.next(), if may_send => in_flight.push(Box::pin(self.execute(step))),
+                else => return Ok(()),
+            }
+        }
+    }
+
+    /// Opens the key space, provided that it has this number of `keys`.
+    async fn finish(self, keys: u64) -> Result<(), StoreError> {
+        self.execute(Action::End(RestoreEnd { keys })).await.map(drop)
+    }
+}
+
+/// Returns the number of steps that may be in flight, after one has taken `duration`.
+fn next_window(window: usize, duration: Duration) -> usize {
+    if duration > SLOW_STEP {
+        window.div_ceil(2)
+    } else {
+        MAX_WINDOW.min(window + 1)
+    }
+}
+
+/// Groups keys into the steps of a [`Writer`].
+struct Batcher {
+    steps: mpsc::Sender<Action>,
+    pending: RestoreRows,
+    pending_bytes: usize,
+    keys: u64,
+}
+
+impl Batcher {
+    /// Returns a batcher and its steps, which end when it is dropped.
+    fn new() -> (Self, BoxStream<'static, Action>) {
+        let (steps, mut receiver) = mpsc::channel(1);
+        let batcher = Self {
+            steps,
+            pending: RestoreRows::default(),
+            pending_bytes: 0,
+            keys: 0,
+        };
+        (
+            batcher,
+            stream::poll_fn(move |context| receiver.poll_recv(context)).boxed(),
+        )
     }
 
     /// Adds a key. Keys must be in ascending order.
@@ -125,14 +179,14 @@ impl<'a> Writer<'a> {
 
     async fn flush(&mut self) -> Result<(), StoreError> {
         self.pending_bytes = 0;
-        let rows = std::mem::take(&mut self.pending);
-        self.execute(Action::Rows(rows)).await
+        let step = Action::Rows(std::mem::take(&mut self.pending));
+        self.steps.send(step).await.map_err(|_| StoreError::Stopped)
     }
 
-    async fn finish(mut self) -> Result<(), StoreError> {
+    /// Ends the steps, and returns the number of their keys.
+    async fn finish(mut self) -> Result<u64, StoreError> {
         self.flush().await?;
-        let end = Action::End(RestoreEnd { keys: self.keys });
-        self.execute(end).await
+        Ok(self.keys)
     }
 }
 
@@ -155,39 +209,44 @@ pub(super) async fn stage(
     progress: &Progress,
 ) -> Result<(), Failure> {
     let (cipher, key_copies) = SecretCipher::of(&ctx.sealer, ctx.rng.as_ref(), store)?;
-    let mut source = SecretCipher::default();
-    let mut writer = Writer::begin(ctx, staging).await?;
+    let writer = Writer::begin(ctx, staging).await?;
+    let (mut batcher, steps) = Batcher::new();
 
-    while let Some(mut chunk) = contents.next_keys().await? {
-        let bytes: usize = chunk.iter().map(KeyValue::encoded_len).sum();
-        progress.fetch_add(bytes as u64, Ordering::Relaxed);
-        if origin.mode == Mode::Clone {
-            chunk = chunk
-                .into_iter()
-                .filter_map(|stored| detach(stored, ctx.rng.as_ref()))
-                .collect();
-        }
-        for stored in chunk {
-            let read = source.read(&ctx.sealer, origin.tenant, stored);
-            let Some(mut stored) = read.map_err(|error| Failure::Fatal(error.to_string()))? else {
-                continue;
-            };
-            match treatment(&stored, origin.mode) {
-                Treatment::Restore => {}
-                Treatment::Skip => continue,
-                Treatment::KeepOr(empty) => {
-                    let current = none_if_closed(get(ctx, tenant, &stored.key).await)?;
-                    stored.value = current.unwrap_or(empty);
-                }
+    let reading = async move {
+        let mut source = SecretCipher::default();
+        while let Some(mut chunk) = contents.next_keys().await? {
+            let bytes: usize = chunk.iter().map(KeyValue::encoded_len).sum();
+            progress.fetch_add(bytes as u64, Ordering::Relaxed);
+            if origin.mode == Mode::Clone {
+                chunk = chunk
+                    .into_iter()
+                    .filter_map(|stored| detach(stored, ctx.rng.as_ref()))
+                    .collect();
             }
+            for stored in chunk {
+                let read = source.read(&ctx.sealer, origin.tenant, stored);
+                let Some(mut stored) = read.map_err(|error| Failure::Fatal(error.to_string()))? else {
+                    continue;
+                };
+                match treatment(&stored, origin.mode) {
+                    Treatment::Restore => {}
+                    Treatment::Skip => continue,
+                    Treatment::KeepOr(empty) => {
+                        let current = none_if_closed(get(ctx, tenant, &stored.key).await)?;
+                        stored.value = current.unwrap_or(empty);
+                    }
+                }
 
-            writer
-                .push(cipher.encrypt(ctx.rng.as_ref(), stored).map_err(StepError::Seal)?)
-                .await?;
+                let encrypted = cipher.encrypt(ctx.rng.as_ref(), stored).map_err(StepError::Seal)?;
+                batcher.push(encrypted).await?;
+            }
         }
-    }
+        Ok::<u64, Failure>(batcher.finish().await?)
+    };
+    let writing = async { writer.fill(steps).await.map_err(Failure::from) };
+    let (keys, ()) = try_join(Box::pin(reading), Box::pin(writing)).await?;
 
-    writer.finish().await?;
+    writer.finish(keys).await?;
     for copy in key_copies {
         put(ctx, staging, copy.key, copy.value).await?;
     }
@@ -267,14 +326,17 @@ impl Pages {
 
 /// Adds the current objects of the tenant's machines to `staging`.
 pub(super) async fn keep_machines(ctx: &CopyCtx, staging: &Access, tenant: &Access) -> Result<(), StoreError> {
-    for prefix in MACHINE_PREFIXES {
-        let mut pages = Pages::new(prefix, keys::prefix_end(prefix.as_bytes()));
-        while let Some(page) = none_if_closed(pages.next(ctx, tenant).await)? {
-            let writes = page
-                .into_iter()
-                .map(|stored| put(ctx, staging, stored.key, stored.value));
-            futures::future::try_join_all(writes).await?;
-        }
+    let copies = MACHINE_PREFIXES.map(|prefix| keep_prefix(ctx, staging, tenant, prefix));
+    try_join_all(copies).await.map(drop)
+}
+
+async fn keep_prefix(ctx: &CopyCtx, staging: &Access, tenant: &Access, prefix: &'static str) -> Result<(), StoreError> {
+    let mut pages = Pages::new(prefix, keys::prefix_end(prefix.as_bytes()));
+    while let Some(page) = none_if_closed(pages.next(ctx, tenant).await)? {
+        let writes = page
+            .into_iter()
+            .map(|stored| put(ctx, staging, stored.key, stored.value));
+        try_join_all(writes).await?;
     }
     Ok(())
 }
@@ -284,23 +346,42 @@ pub(super) async fn close(ctx: &CopyCtx, tenant: &Access) -> Result<(), StoreErr
     Writer::begin(ctx, tenant).await.map(drop)
 }
 
-/// Replaces the contents of `tenant` with those of `staging`.
+/// Replaces the contents of `tenant` with those of `staging`, which is complete and has the state `staged`. Each member
+/// copies the keys by itself, so they do not pass through the log again.
 pub(super) async fn replace(
     ctx: &CopyCtx,
     staging: &Access,
+    staged: &SpaceState,
     tenant: &Access,
     progress: &Progress,
 ) -> Result<(), StoreError> {
-    let mut pages = Pages::new("\0", vec![0]);
-    // Nothing is deleted unless the staging key space can be read.
-    let mut page = pages.next(ctx, staging).await?;
-    let mut writer = Writer::begin(ctx, tenant).await?;
-    while let Some(keys) = page {
-        for stored in keys {
-            progress.fetch_add(stored.encoded_len() as u64, Ordering::Relaxed);
-            writer.push(stored).await?;
+    let writer = Writer::begin(ctx, tenant).await?;
+
+    // Each step copies at least this many bytes, unless it reaches the last key.
+    let count = staged.live_bytes.div_ceil(RESTORE_COPY_BYTES);
+    let steps = stream::iter(0..count).map(|_| {
+        progress.fetch_add(RESTORE_COPY_BYTES, Ordering::Relaxed);
+        let source = staging.space.tenant().to_owned();
+        Action::Copy(RestoreCopy { source })
+    });
+    writer.fill(steps.boxed()).await?;
+
+    writer.finish(staged.live_keys).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn window_grows_to_its_limit_and_shrinks_to_one_step_on_a_slow_link() {
+        for (window, duration, expected) in [
+            (1, SLOW_STEP, 2),
+            (MAX_WINDOW, Duration::ZERO, MAX_WINDOW),
+            (8, 2 * SLOW_STEP, 4),
+            (1, 2 * SLOW_STEP, 1),
+        ] {
+            assert_eq!(next_window(window, duration), expected, "{window}, {duration:?}");
         }
-        page = pages.next(ctx, staging).await?;
     }
-    writer.finish().await
 }

@@ -315,7 +315,7 @@ impl Job<'_> {
         } else {
             let target = self.target.clone().with_epoch(epoch);
             let progress = Progress::default();
-            let work = copy::replace(&self.copy, &self.staging, &target, &progress);
+            let work = copy::replace(&self.copy, &self.staging, &staged, &target, &progress);
             self.with_progress(Box::pin(work), &progress, staged.live_bytes)
                 .await??;
         }

@@ -49,6 +49,12 @@ impl<V> KeyMap<V> {
         leaf.values.get_mut(at)
     }
 
+    /// Returns the greatest key.
+    pub(crate) fn last_key(&self) -> Option<&[u8]> {
+        let (_, last) = self.leaves.last_key_value()?;
+        Some(last.key(last.len() - 1))
+    }
+
     /// Sets the value of a key.
     pub(crate) fn insert(&mut self, key: &[u8], value: V) {
         let leaf = match self.leaf_mut(key) {

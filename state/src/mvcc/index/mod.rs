@@ -176,6 +176,11 @@ impl Index {
         self.keys.get(key)?.all().last()
     }
 
+    /// Returns the greatest key, including staged keys and deleted ones that have not been pruned.
+    pub(crate) fn last_key(&self) -> Option<&[u8]> {
+        self.keys.last_key()
+    }
+
     /// Returns the version of a key that is visible at `revision`, including tombstones.
     pub(crate) fn at(&self, key: &[u8], revision: i64) -> Option<&Version> {
         self.keys.get(key)?.at(revision)

@@ -153,7 +153,7 @@ impl Stage {
                 }
                 Ok(CommandResult::Revision(self.revision))
             }
-            Op::RestoreSpace(command) => self.restore(&space, command),
+            Op::RestoreSpace(command) => self.restore(shared, &space, command),
             Op::SetLimits(set) => {
                 if space.set_limits(&set) {
                     self.write_space_record(&space);

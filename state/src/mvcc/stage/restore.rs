@@ -4,18 +4,22 @@
 //! From the first step until the last, the key space is closed to reads, writes and watches, so clients never see
 //! partial data. Its watches end, and all earlier revisions are compacted when it reopens, so clients must list again.
 //! Keys keep their values and versions but get new revisions, so a revision is never reused.
+//!
+//! The steps that add keys have the same result in any order, and a repetition adds no key twice. Many can therefore be
+//! in flight. The last step compares the number of keys, which reveals a missing one.
 
 use crate::engine::Cf;
 use crate::error::StoreError;
 use crate::keys::{self, KeySpace};
-use crate::mvcc::ApplyError;
-use crate::mvcc::index::{Index, Version};
+use crate::mvcc::index::{Index, KeyRange, Version};
 use crate::mvcc::record::{self, RestoreState};
 use crate::mvcc::space::{Lease, PruneProgress, Space};
 use crate::mvcc::stage::Stage;
-use crate::pb::CommandResult;
+use crate::mvcc::view::View;
+use crate::mvcc::{ApplyError, RESTORE_COPY_BYTES, Shared};
 use crate::pb::command::restore_space::Action;
-use crate::pb::command::{RestoreEnd, RestoreRows, RestoreSpace, command::Op};
+use crate::pb::command::{Ownership, RestoreEnd, RestoreSpace, command::Op};
+use crate::pb::{CommandResult, KeyValue};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -51,41 +55,43 @@ fn reject(reason: &str) -> ApplyError {
 }
 
 impl Stage {
-    /// Applies one restore step. Returns the revision assigned to its keys.
-    pub(crate) fn restore(&mut self, space: &Arc<Space>, command: RestoreSpace) -> Result<CommandResult, ApplyError> {
+    /// Applies one restore step. Returns the group's revision after it.
+    pub(crate) fn restore(
+        &mut self,
+        shared: &Shared,
+        space: &Arc<Space>,
+        command: RestoreSpace,
+    ) -> Result<CommandResult, ApplyError> {
         if space.name == KeySpace::Registry {
             return Err(reject("the registry can only be restored with the whole installation"));
         }
 
-        let RestoreSpace { id, step, action } = command;
-        let before = *space.restore.lock();
-        if let Some(state) = before.filter(|state| state.id == id && state.step == step) {
-            // The step is a retry, because its response was lost.
-            return Ok(CommandResult::Revision(state.revision));
-        }
-
-        let is_next_step =
-            before.is_some_and(|state| state.id == id && !state.done && state.step.checked_add(1) == Some(step));
-        let is_new_restore = before.is_none_or(|state| state.id != id);
-        let (revision, done) = match action {
-            Some(Action::Begin(_)) if step == 0 && is_new_restore => {
-                *space.restore.lock() = Some(RestoreState::in_progress(id, step, self.revision));
+        let RestoreSpace { id, action } = command;
+        let latest = *space.restore.lock();
+        let own = latest.filter(|state| state.id == id);
+        let is_in_progress = own.is_some_and(|state| !state.done);
+        match action {
+            Some(Action::Begin(_)) if own.is_none() => {
+                *space.restore.lock() = Some(RestoreState::in_progress(id));
                 self.begin_restore(space);
-                (self.revision, false)
+                self.write_space_record(space);
             }
-            Some(Action::Rows(rows)) if is_next_step => (self.restore_rows(space, rows)?, false),
-            Some(Action::End(end)) if is_next_step => (self.finish_restore(space, &end)?, true),
-            Some(_) | None => return Err(reject("another restore has started, or a step is missing")),
-        };
-
-        *space.restore.lock() = Some(RestoreState {
-            id,
-            step,
-            revision,
-            done,
-        });
-        self.write_space_record(space);
-        Ok(CommandResult::Revision(revision))
+            Some(Action::Rows(rows)) if is_in_progress => self.restore_rows(space, rows.keys)?,
+            Some(Action::Copy(copy)) if is_in_progress => {
+                let source = open_source(shared, &copy.source)?;
+                let rows = self.next_rows(&source, space).map_err(ApplyError::Fatal)?;
+                self.restore_rows(space, rows)?;
+            }
+            Some(Action::End(end)) if is_in_progress => {
+                self.finish_restore(space, &end)?;
+                *space.restore.lock() = Some(RestoreState { id, done: true });
+                self.write_space_record(space);
+            }
+            // The step is a retry, because its response was lost.
+            Some(Action::Begin(_) | Action::End(_)) if own.is_some() => {}
+            Some(_) | None => return Err(reject("the restore is not in progress, or another one has started")),
+        }
+        Ok(CommandResult::Revision(self.revision))
     }
 
     /// Begins a restore: closes the key space to readers, then deletes its data.
@@ -118,12 +124,41 @@ impl Stage {
         self.closed.push(Arc::clone(space));
     }
 
-    fn restore_rows(&mut self, space: &Arc<Space>, rows: RestoreRows) -> Result<i64, ApplyError> {
-        let revision = self.revision + 1;
-        check_rows(space, &rows, revision).map_err(reject)?;
+    /// Reads the keys of `source` that one step copies to `target`.
+    fn next_rows(&self, source: &Space, target: &Space) -> Result<Vec<KeyValue>, StoreError> {
+        let last_copied = target.index.read().last_key().unwrap_or_default().to_vec();
+        let remaining = KeyRange::From([last_copied.as_slice(), &[0]].concat().into());
+        let view = View {
+            engine: self.engine.as_ref(),
+            space: source,
+            pending: Some(&self.pending),
+            at: i64::MAX,
+            revision: self.revision,
+            compact_revision: source.staged_compact_revision(),
+        };
 
-        let mut versions = Vec::with_capacity(rows.keys.len());
-        for kv in rows.keys {
+        let versions = next_versions(&source.index.read(), &remaining);
+        let mut rows = Vec::with_capacity(versions.len());
+        for (key, version) in versions {
+            let value = view.value(&key, &version)?;
+            let value = value.ok_or_else(|| StoreError::Corrupt("the value of a live key is missing".to_owned()))?;
+            rows.push(record::key_value(key, &version, value));
+        }
+        Ok(rows)
+    }
+
+    /// Adds those of `rows` that the key space does not have yet.
+    fn restore_rows(&mut self, space: &Arc<Space>, mut rows: Vec<KeyValue>) -> Result<(), ApplyError> {
+        let revision = self.revision + 1;
+        check_rows(&rows, revision).map_err(reject)?;
+
+        rows.retain(|kv| space.index.read().latest(&kv.key).is_none());
+        if rows.is_empty() {
+            return Ok(());
+        }
+
+        let mut versions = Vec::with_capacity(rows.len());
+        for kv in rows {
             let version = Version {
                 modified: revision,
                 created: kv.create_revision,
@@ -144,10 +179,10 @@ impl Stage {
             }
         });
         self.advance_revision(space, revision);
-        Ok(revision)
+        Ok(())
     }
 
-    fn finish_restore(&mut self, space: &Arc<Space>, end: &RestoreEnd) -> Result<i64, ApplyError> {
+    fn finish_restore(&mut self, space: &Arc<Space>, end: &RestoreEnd) -> Result<(), ApplyError> {
         if space.live().keys != end.keys {
             return Err(reject("the key space does not have the expected number of keys"));
         }
@@ -159,16 +194,44 @@ impl Stage {
         self.resume_leases(space);
         self.closed.push(Arc::clone(space));
         self.advance_revision(space, revision);
-        Ok(revision)
+        Ok(())
     }
 }
 
+/// Returns the key space from which a step copies, if it is open in this group.
+fn open_source(shared: &Shared, tenant: &str) -> Result<Arc<Space>, ApplyError> {
+    let name = KeySpace::from_tenant(tenant).map_err(ApplyError::Rejected)?;
+    if name == KeySpace::Registry {
+        return Err(reject("the registry cannot be copied"));
+    }
+
+    let source = shared.space(&name);
+    let is_dropped = source.check_epoch(None).is_err();
+    if is_dropped || source.is_restoring() || shared.ownership(&source) != Ownership::Active {
+        return Err(reject("the key space to copy is closed, dropped or in another group"));
+    }
+    Ok(source)
+}
+
+/// Returns the first live keys in `range`, up to the one with which they reach [`RESTORE_COPY_BYTES`].
+fn next_versions(index: &Index, range: &KeyRange) -> Vec<(Bytes, Version)> {
+    let mut versions = Vec::new();
+    let mut bytes = 0;
+    for (key, version) in index.range(range, i64::MAX) {
+        versions.push((Bytes::copy_from_slice(key), *version));
+        bytes += version.stored_bytes(key);
+        if bytes >= RESTORE_COPY_BYTES {
+            break;
+        }
+    }
+    versions
+}
+
 /// Validates the rows of a restore step, returning the reason if they are invalid.
-fn check_rows(space: &Space, rows: &RestoreRows, revision: i64) -> Result<(), &'static str> {
-    let index = space.index.read();
+fn check_rows(rows: &[KeyValue], revision: i64) -> Result<(), &'static str> {
     let mut last: &[u8] = &[];
-    for kv in &rows.keys {
-        if *kv.key <= *last || index.latest(&kv.key).is_some() {
+    for kv in rows {
+        if *kv.key <= *last {
             return Err("a key is empty, out of order or duplicated");
         }
         if kv.version <= 0 || !(1..=revision).contains(&kv.create_revision) || kv.lease != 0 {

@@ -90,10 +90,12 @@ pub(crate) fn any_command() -> impl Strategy<Value = Command> {
         .prop_map(|(tenant, at, epoch, op)| Machine::command(at, &space(tenant), epoch, op))
 }
 
-/// Generates the steps of a restore, which may be incomplete.
+/// Generates the steps of a restore from rows or from a key space. They may be repeated, incomplete or rejected.
 pub(crate) fn any_restore() -> impl Strategy<Value = Vec<Command>> {
     let keys = proptest::collection::btree_map(0u8..6, any::<u8>(), 0..4);
-    (0u8..3, 1u64..4, 0i64..60_000, keys, 1usize..=3).prop_map(|(tenant, id, at, keys, steps)| {
+    let source = proptest::option::of(0u8..3);
+    let inputs = (0u8..3, 1u64..4, 0i64..60_000, keys, source, 1usize..=4);
+    inputs.prop_map(|(tenant, id, at, keys, source, steps)| {
         let row = |(key, value): (&u8, &u8)| pb::KeyValue {
             key: key_name(*key),
             create_revision: 1,
@@ -102,23 +104,29 @@ pub(crate) fn any_restore() -> impl Strategy<Value = Vec<Command>> {
             value: vec![*value].into(),
             lease: 0,
         };
-        let actions = [
-            Action::Begin(command::RestoreBegin {}),
-            Action::Rows(command::RestoreRows {
+        let fill = match source {
+            Some(source) => Action::Copy(command::RestoreCopy {
+                source: space(source).tenant().to_owned(),
+            }),
+            None => Action::Rows(command::RestoreRows {
                 keys: keys.iter().map(row).collect(),
             }),
+        };
+        let actions = [
+            Action::Begin(command::RestoreBegin {}),
+            fill.clone(),
+            fill,
             Action::End(command::RestoreEnd {
                 keys: keys.len() as u64,
             }),
         ];
-        let step = |(step, action)| {
+        let step = |action| {
             Op::RestoreSpace(command::RestoreSpace {
                 id,
-                step,
                 action: Some(action),
             })
         };
-        let ops = (0u64..).zip(actions).map(step);
+        let ops = actions.into_iter().map(step);
         ops.take(steps)
             .map(|op| Machine::command(at, &space(tenant), None, op))
             .collect()

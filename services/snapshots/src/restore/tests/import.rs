@@ -236,6 +236,27 @@ async fn next_coordinator_finishes_a_restore_whose_server_died_with_the_tenant_c
 }
 
 #[tokio::test]
+async fn data_of_many_steps_is_restored_completely() {
+    let fixture = Fixture::new().await;
+    let key = |number: u8| format!("/registry/configmaps/default/{number}");
+    let value = |number: u8| Bytes::from(vec![number; 300 << 10]);
+    for number in 0..40 {
+        fixture.put(&key(number), value(number)).await;
+    }
+    let file = fixture.backup_and_change().await;
+    fixture.put(&key(39), "changed").await;
+
+    fixture.upload(&file).await.unwrap();
+    assert_eq!(fixture.finish().await.phase, RestorePhase::Completed);
+
+    let tenant = Access::tenant(UID);
+    for number in 0..40 {
+        let found = copy::get(&fixture.copy, &tenant, key(number).as_bytes()).await.unwrap();
+        assert!(found == Some(value(number)), "{number}");
+    }
+}
+
+#[tokio::test]
 async fn write_after_the_copy_survives_the_death_of_the_coordinator() {
     let fixture = Fixture::new().await;
     let file = fixture.backup_and_change().await;
@@ -245,7 +266,8 @@ async fn write_after_the_copy_survives_the_death_of_the_coordinator() {
     // The copy ends, but the coordinator does not record that.
     let staging = Access::tenant(staging_id(&fixture.status().await));
     let tenant = Access::tenant(UID).with_epoch(fixture.store().await.epochs.current());
-    copy::replace(&fixture.copy, &staging, &tenant, &Arc::default())
+    let staged = fixture.ctx.tenants.describe(staging.space.tenant()).await.unwrap();
+    copy::replace(&fixture.copy, &staging, &staged, &tenant, &Arc::default())
         .await
         .unwrap();
     fixture.put(NODE, "acknowledged").await;
