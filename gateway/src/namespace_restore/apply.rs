@@ -6,12 +6,12 @@
 use super::cluster::{Action, Cluster, Failure, Resource};
 use super::manifest::{self, Manifest};
 use super::object::{Format, Metadata, Object, Owner};
-use super::plan::{self, Binding, Circumstances, Item, Plan, Step};
+use super::plan::{self, Binding, Circumstances, Item, Plan, Step, Volume};
 use futures::FutureExt as _;
 use futures::future::try_join_all;
 use hanse_api::services::namespace_restore::{Outcome, RestoredObject};
 use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of objects that are restored at the same time.
@@ -253,7 +253,7 @@ impl Restore<'_> {
     async fn find_volume(&self, claim: &mut Manifest, volume: &str) -> Result<(), Failure> {
         let volumes = Resource::core("persistentvolumes");
         let path = volumes.path("", volume);
-        let current = match self.cluster.get_json::<Value>(path.clone()).await {
+        let current = match self.cluster.get_json::<Volume>(path.clone()).await {
             Ok(Some(current)) => current,
             Ok(None) => return use_new_volume(claim, "its old one is gone"),
             Err(failure) if failure.is(StatusCode::FORBIDDEN) => {
@@ -269,7 +269,7 @@ impl Restore<'_> {
             Binding::Released => {
                 // The volume stays reserved for the name of the claim, so no other claim can take it meanwhile.
                 let patch = json!({
-                    "metadata": { "resourceVersion": current["metadata"]["resourceVersion"] },
+                    "metadata": { "resourceVersion": current.metadata.resource_version },
                     "spec": { "claimRef": { "uid": null, "resourceVersion": null } },
                 });
                 self.cluster.patch(path, &patch).await?;

@@ -7,7 +7,7 @@ use hanse_api::services::namespace_restore::Outcome;
 use hanse_api::tenants::config::objects::APPLIED_LABEL;
 use hanse_api::tenants::secret_sync::LABEL_PROJECT_SECRET;
 use hanse_state::pb::KeyValue;
-use serde_json::Value;
+use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Length of the longest chain of owners that is restored in order. What depends on a longer one needs a repetition.
@@ -242,23 +242,53 @@ pub(super) enum Binding {
     New,
 }
 
+/// The fields of a PersistentVolume that decide its [`Binding`].
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Volume {
+    pub(super) metadata: VolumeMetadata,
+    spec: VolumeSpec,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct VolumeMetadata {
+    pub(super) resource_version: String,
+    deletion_timestamp: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct VolumeSpec {
+    claim_ref: Option<ClaimRef>,
+    persistent_volume_reclaim_policy: String,
+}
+
+/// The claim that a volume is bound to or, without a UID, reserved for.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ClaimRef {
+    namespace: String,
+    name: String,
+    uid: Option<String>,
+}
+
 /// Returns the binding of a missing `claim`, given the PersistentVolume that it had, as that is now.
-pub(super) fn binding(claim: &Metadata, volume: &Value) -> Binding {
-    if !volume["metadata"]["deletionTimestamp"].is_null() {
+pub(super) fn binding(claim: &Metadata, volume: &Volume) -> Binding {
+    if volume.metadata.deletion_timestamp.is_some() {
         return Binding::New;
     }
 
-    let holder = &volume["spec"]["claimRef"];
-    if holder.is_null() {
+    let Some(holder) = &volume.spec.claim_ref else {
         return Binding::Old;
-    }
-    if holder["namespace"] != claim.namespace.as_str() || holder["name"] != claim.name.as_str() {
+    };
+    if holder.namespace != claim.namespace || holder.name != claim.name {
         return Binding::New;
     }
 
-    if holder["uid"].is_null() {
+    if holder.uid.is_none() {
         Binding::Old
-    } else if volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain" {
+    } else if volume.spec.persistent_volume_reclaim_policy == "Retain" {
         Binding::Released
     } else {
         Binding::New

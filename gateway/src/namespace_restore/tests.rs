@@ -2,7 +2,7 @@
 
 use super::manifest::{is_same, manifests, volume_name, without_volume};
 use super::object::{Format, Metadata, Object, Owner, is_true, text};
-use super::plan::{Binding, Circumstances, Plan, Step, binding, step};
+use super::plan::{Binding, Circumstances, Plan, Step, Volume, binding, step};
 use bytes::Bytes;
 use hanse_api::services::namespace_restore::Outcome;
 use hanse_api::tenants::config::objects::APPLIED_LABEL;
@@ -370,6 +370,7 @@ fn claim_gets_its_old_volume_only_if_that_waits_for_it() {
             "metadata": { "deletionTimestamp": deleted_at },
             "spec": { "claimRef": claim_ref, "persistentVolumeReclaimPolicy": policy },
         });
-        assert_eq!(binding(&claim, &volume), expected, "{volume}");
+        let volume: Volume = serde_json::from_value(volume).unwrap();
+        assert_eq!(binding(&claim, &volume), expected, "{volume:?}");
     }
 }
