@@ -77,7 +77,8 @@ pub trait SnapshotReader: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns an error if a file is damaged or cannot be read, and if the namespace is too large.
+    /// Returns an error if a file is damaged or cannot be read, if the files are in a region whose servers do not
+    /// respond, and if the namespace is too large.
     async fn read_namespace(
         &self,
         snapshot: &Snapshot,

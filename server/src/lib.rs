@@ -40,6 +40,7 @@ pub mod keys;
 pub mod kit;
 pub mod membership;
 mod metrics;
+mod namespace_reads;
 mod outbound;
 mod ping;
 pub mod readiness;

@@ -7,13 +7,11 @@ use crate::keys::resealing::Record;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::kinds::PROJECT_SECRETS;
-use hanse_api::services::Snapshot;
 use hanse_api::status::ApiResult;
-use hanse_gateway::{BackupScope, Gateway, SnapshotReader};
-use hanse_snapshots::{Files, MAX_CONCURRENT_SNAPSHOTS, NamespaceReader, Sources};
+use hanse_gateway::{BackupScope, Gateway};
+use hanse_snapshots::{Files, MAX_CONCURRENT_SNAPSHOTS, Sources};
 use hanse_state::StoreError;
 use hanse_state::objects::{ObjectError, Objects};
-use hanse_state::pb::KeyValue;
 use hanse_storage::ByteStream;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,27 +38,6 @@ pub(crate) fn files(
         region: region.to_owned(),
         storages: storage.storages.clone(),
         sources: Arc::new(sources),
-    }
-}
-
-/// Lets `gateway` restore namespaces from `reader`, until the result is dropped.
-pub(crate) fn serve_namespace_restores(gateway: &Gateway, reader: NamespaceReader) -> Arc<dyn SnapshotReader> {
-    let reader: Arc<dyn SnapshotReader> = Arc::new(LocalReader(reader));
-    gateway.serve_namespace_restores(&reader);
-    reader
-}
-
-struct LocalReader(NamespaceReader);
-
-#[async_trait]
-impl SnapshotReader for LocalReader {
-    async fn read_namespace(
-        &self,
-        snapshot: &Snapshot,
-        at: Option<Timestamp>,
-        namespace: &str,
-    ) -> ApiResult<Vec<KeyValue>> {
-        self.0.read(snapshot, at, namespace).await
     }
 }
 

@@ -380,7 +380,7 @@ impl<'a> Startup<'a> {
         let keyring = &self.secrets.keyring;
         let region = &self.config.region;
         let files = crate::snapshots::files(&backups, &storage, &gateway, self.objects, keyring, region);
-        let _reader = crate::snapshots::serve_namespace_restores(&gateway, self.namespace_reader(&files));
+        let _reader = crate::namespace_reads::serve(&gateway, self.node, self.namespace_reader(&files));
         let regions = self.start_management_controllers(manager, &shared, files);
         self.spawn_drills(hub, signer, &regions);
         install(&handlers, regions.clone(), gateway.clone());

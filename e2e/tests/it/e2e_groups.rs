@@ -11,7 +11,7 @@ use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use hanse_e2e::{Installation, ensure_fails, wait_for_output, wait_for_text};
 use hanse_testkit::blocking::eventually;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -121,6 +121,25 @@ fn check_snapshot(site: &Installation) -> Result<()> {
     Ok(())
 }
 
+/// Previews the restore of a namespace through the servers of all regions, from a snapshot that stays in eu.
+fn check_namespace_restore(site: &Installation) -> Result<()> {
+    step(site, "snapshot create bank bound")?;
+    ensure!(site.management("get vcs bound -o=jsonpath={.status.region}")? == "eu");
+
+    let path = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/bank";
+    for gateway in site.gateways() {
+        let preview = |namespace: &str| {
+            let request = json!({ "namespace": namespace, "snapshot": "bound" });
+            let file = site.write("request.json", request.to_string())?;
+            let url = format!("{path}/namespacerestore?dryRun=All");
+            site.management(&format!("--server=https://{gateway} create --raw {url} -f {file}"))
+        };
+        wait_for_text("marker", || preview("default"))?;
+        ensure_fails(preview("absent"), "did not exist")?;
+    }
+    Ok(())
+}
+
 fn check_quota_spans_groups(site: &Installation) -> Result<()> {
     step(site, "quota set requests.cpu=2")?;
     eventually("a pod", || create(site, BANK, &pod("web", "1500m")))?;
@@ -178,6 +197,7 @@ fn check_residency(site: &Installation) -> Result<()> {
     wait_for_output("eu-local", || Ok(site.store_group("shop")?.0))?;
     refused(site, "move bank --store-group us", "residency")?;
     refused(site, "store-group update eu-local --learner us-1", "residency")?;
+    check_namespace_restore(site)?;
     step(site, "project update default --residency=")?;
     refused(site, "move bank --store-group mars", "is available;")
 }

@@ -24,7 +24,6 @@ use cluster::{Action, Cluster, Resource};
 use futures::FutureExt as _;
 use hanse_api::Timestamp;
 use hanse_api::access::Target;
-use hanse_api::fleet::Server;
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_of_namespace};
 use hanse_api::services::namespace_restore::{
@@ -181,9 +180,7 @@ impl Call<'_> {
         // A caller who cannot even see the namespace learns nothing about its past, and causes no read of a file.
         self.current_namespace().boxed().await?;
 
-        let snapshot = self.choose_snapshot(&tenant).boxed().await?;
-        self.check_region(&snapshot).boxed().await?;
-        Ok(snapshot)
+        self.choose_snapshot(&tenant).boxed().await
     }
 
     async fn tenant(&self) -> ApiResult<Box<VirtualClusterInstance>> {
@@ -241,25 +238,6 @@ impl Call<'_> {
             }
         };
         Ok(chosen.clone())
-    }
-
-    /// Fails if the data of `snapshot` must not pass through this server.
-    async fn check_region(&self, snapshot: &Snapshot) -> ApiResult<()> {
-        let deps = &self.state.deps;
-        let region = &snapshot.status.region;
-        if region.is_empty() || *region == deps.region {
-            return Ok(());
-        }
-
-        let servers = deps.objects.api::<Server>().local();
-        let is_there = |server: &Server| server.spec.region == *region && !server.spec.gateway.is_empty();
-        let there = servers.select(is_there).await?;
-        let url = there.first().map_or("URL", |server| server.spec.gateway.as_str());
-        let message = format!(
-            "the snapshots of this tenant cluster stay in region {region}, so only a server of that region can restore \
-             a namespace; log in to one with `hanse login {url}`, and repeat the restore"
-        );
-        Err(failure(Reason::Conflict, message))
     }
 
     /// Restores the namespace within the time limit, between two audit events. A preview has them too, because it
