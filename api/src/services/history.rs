@@ -60,6 +60,9 @@ pub struct ChangeArchive {
     /// Uptime of the installation at the last write, in seconds. The period of the history must pass in these too.
     #[serde(skip_serializing_if = "is_default")]
     pub uptime_seconds: u64,
+    /// Host epoch of the tenant cluster at the last write. With another one, its data may have been restored since.
+    #[serde(skip_serializing_if = "is_default")]
+    pub host_epoch: u64,
     /// Time that a restore is waiting for. The changes up to it are archived at once.
     #[serde(skip_serializing_if = "is_default")]
     pub requested_until: Option<Timestamp>,

@@ -155,6 +155,14 @@ impl<'a> History<'a> {
         open.into_iter().chain(self.starting()).collect()
     }
 
+    /// Returns true if the open `chain` is known to have the times after its last write.
+    ///
+    /// A running tenant cluster has a watch, which ends the chain if the data goes back in time. A sleeping one has
+    /// none, but each restore, recovery and repair gives it a new host epoch.
+    fn reaches_present(&self, chain: Chain<'_>) -> bool {
+        self.is_running() || chain.changes.host_epoch == self.tenant.object.status.placement.epoch
+    }
+
     /// Returns the time from which a new snapshot is needed, if nothing else changes until then.
     pub(super) fn renewal_time(&self, now: Timestamp) -> Option<Timestamp> {
         if self.hours == 0 || !self.is_running() || self.is_cut_off() {
@@ -244,7 +252,9 @@ impl<'a> History<'a> {
         let mut intervals = join(all.collect());
 
         let problem = self.problem().unwrap_or_default();
-        let healthy = self.open().filter(|_| problem.is_empty());
+        let healthy = self
+            .open()
+            .filter(|chain| problem.is_empty() && self.reaches_present(*chain));
         let last_time = healthy.and_then(|chain| chain.changes.until());
         let current = last_time.and_then(|time| intervals.iter().position(|interval| interval.contains(time)));
         let since = current.map(|index| intervals.remove(index).from);

@@ -8,7 +8,7 @@
 //! deleted after a later write, or with the snapshot.
 
 use super::recording::Batch;
-use crate::cache::SnapshotCache;
+use crate::cache::{SnapshotCache, tenant_key};
 use crate::checks::{self, Depth};
 use crate::error::SnapshotError;
 use crate::files::{Files, folder};
@@ -173,6 +173,14 @@ impl Writer {
         Ok(Upload { file, kept })
     }
 
+    /// Returns the host epoch of the tenant cluster of `snapshot`, or 0 if that is deleted.
+    fn host_epoch(&self, snapshot: &Snapshot) -> u64 {
+        self.cache.read(|cache| {
+            let tenant = cache.tenant(&tenant_key(snapshot));
+            tenant.map_or(0, |(tenant, _)| tenant.object.status.placement.epoch)
+        })
+    }
+
     /// Tries once to commit `batch`. Returns the files that the chain then has, or `None` if it is being deleted.
     async fn record(
         &self,
@@ -195,6 +203,7 @@ impl Writer {
         changes.intervals.clone_from(&batch.intervals);
         changes.changed_at = batch.changed_at;
         changes.uptime_seconds = uptime_seconds;
+        changes.host_epoch = self.host_epoch(snapshot);
         changes.write_error.clear();
         if let Some(reason) = batch.end_reason {
             reason.clone_into(&mut changes.end_reason);

@@ -153,6 +153,23 @@ fn sleeping_tenant_is_watched_only_for_a_restore_and_its_chain_expires() {
 }
 
 #[test]
+fn history_of_a_sleeping_tenant_ends_at_its_last_write_if_its_data_may_have_been_restored() {
+    let mut fixture = Fixture::new();
+    let open = json!({ "hours": 24, "since": hour(1) });
+    fixture.chain(1, 2, &json!({ "hostEpoch": 4 }));
+    fixture.change_tenant(&json!({ "placement": { "epoch": 5 } }));
+    assert_eq!(fixture.status(), open, "a failover");
+
+    fixture.fall_asleep();
+    fixture.chain(1, 2, &json!({ "hostEpoch": 5 }));
+    assert_eq!(fixture.status(), open);
+
+    fixture.change_tenant(&json!({ "placement": { "epoch": 6 } }));
+    let intervals = json!([{ "from": hour(1), "until": hour(2) }]);
+    assert_eq!(fixture.status(), json!({ "hours": 24, "intervals": intervals }));
+}
+
+#[test]
 fn chain_is_renewed_only_if_it_has_changes_and_is_recorded_until_the_next_has_begun() {
     let mut fixture = Fixture::new();
     fixture.set_uptime(1000);
