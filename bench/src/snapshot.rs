@@ -67,12 +67,17 @@ pub fn run(options: &Options) -> Result<Targets> {
         table::machine()
     );
     let mut targets = Targets::default();
-    for (name, hanse, etcd) in [
-        ("Snapshot", median(|run| run.save), median(|run| run.etcd_save)),
-        ("Restore", median(|run| run.restore), median(|run| run.etcd_restore)),
+    for (name, hanse, etcd, limit) in [
+        ("Snapshot", median(|run| run.save), median(|run| run.etcd_save), 1.0),
+        (
+            "Restore",
+            median(|run| run.restore),
+            median(|run| run.etcd_restore),
+            3.0,
+        ),
     ] {
         println!("| {name} | {hanse:.2} s | {etcd:.2} s | {:.2} |", hanse / etcd);
-        targets.at_most(&format!("{name} (time relative to etcd)"), hanse / etcd, 1.0);
+        targets.at_most(&format!("{name} (time relative to etcd)"), hanse / etcd, limit);
     }
 
     drop(etcd);

@@ -2,6 +2,7 @@
 //! member in each region. `docs/bench/distance.md` describes the method.
 
 mod groups;
+mod restore;
 mod targets;
 
 use crate::distance::{LEADER, Setup, TENANTS, create_project, parse_duration};
@@ -62,8 +63,11 @@ pub struct Options {
     /// Measure store groups instead: writes by class, the pause of a move, and the cost of an idle group
     #[arg(long, conflicts_with_all = ["clients", "wakes"])]
     groups: bool,
-    /// Size of the tenant cluster that --groups moves, in MB
-    #[arg(long, default_value_t = 100, requires = "groups")]
+    /// Measure the history and a restore instead: uploads while idle, the lag of the archive, and the stop
+    #[arg(long, conflicts_with_all = ["clients", "wakes", "groups"])]
+    restore: bool,
+    /// Size of the tenant cluster that --groups moves or --restore restores, in MB
+    #[arg(long, default_value_t = 100)]
     megabytes: usize,
     #[command(flatten)]
     setup: Setup,
@@ -81,6 +85,8 @@ pub fn run(options: &Options) -> Result<Targets> {
     let mut curves = Curves::new("ms round trip");
     let (name, details) = if options.groups {
         ("wan --groups", format!("; moves of {} MB", options.megabytes))
+    } else if options.restore {
+        ("wan --restore", format!("; restores of {} MB", options.megabytes))
     } else {
         (
             "wan",
@@ -101,6 +107,9 @@ pub fn run(options: &Options) -> Result<Targets> {
             create_project(&access.client(LEADER)?, PROJECT.to_owned()).await?;
             if options.groups {
                 return Box::pin(groups::measure(&access, options, &mut add)).await;
+            }
+            if options.restore {
+                return Box::pin(restore::measure(&access, options, &mut add)).await;
             }
 
             if !options.no_baseline {

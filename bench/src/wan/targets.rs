@@ -1,6 +1,7 @@
 //! The targets of `wan`, which `docs/bench/distance.md` lists. The slowest region counts.
 
 use super::groups::{IDLE_CPU, MULTI_REGION, PAUSE, REGIONAL};
+use super::restore::{IDLE_UPLOADS, LAG, STOP};
 use super::{BASELINE, CREATE, HANSE, Operation, Options, WAKE};
 use crate::measure::Targets;
 use crate::measure::curves::Curves;
@@ -12,6 +13,9 @@ const RTT: usize = 100;
 pub(super) fn check(options: &Options, curves: &Curves) -> Targets {
     if options.groups {
         return check_groups(curves);
+    }
+    if options.restore {
+        return check_restore(curves);
     }
 
     let mut targets = Targets::default();
@@ -50,6 +54,14 @@ fn check_groups(curves: &Curves) -> Targets {
     targets.at_most("Write, regional, above the baseline (ms)", overhead, 2.0);
     targets.at_most(PAUSE, curves.highest(PAUSE, "", RTT), 2.0);
     targets.at_most(IDLE_CPU, curves.highest(IDLE_CPU, "", RTT), 0.5);
+    targets
+}
+
+fn check_restore(curves: &Curves) -> Targets {
+    let mut targets = Targets::default();
+    for (title, limit) in [(IDLE_UPLOADS, 0.0), (LAG, 60.0), (STOP, 5.0)] {
+        targets.at_most(title, curves.highest(title, HANSE, RTT), limit);
+    }
     targets
 }
 
