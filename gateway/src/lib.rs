@@ -79,3 +79,5 @@ pub use hanse_resources::reference::api_reference;
 pub use keyring::{KeyringError, KeyringService};
 pub use listener::tls_config;
 pub use top::LoadTracker;
+#[cfg(feature = "micro")]
+pub use top::benchmark::request_counter;

@@ -204,7 +204,8 @@ pub(crate) async fn observe(
     let started = state.deps.clock.mono();
     let _gauge_guard = GaugeGuard::new(&state.metrics.in_flight);
     let span = (!is_public).then(|| start_span(&mut request, label, &audit));
-    let meter = RequestMeter::start(&state.load, &state.sleep, &audit, request.extensions_mut());
+    let known_state = |project: &str, name: &str| state.sleep.known_state(project, name);
+    let meter = RequestMeter::start(&state.load, &known_state, &audit, request.extensions_mut());
 
     let mut response = match AssertUnwindSafe(next.run(request)).catch_unwind().await {
         Ok(mut response) => {

@@ -5,7 +5,7 @@
 
 use super::history::Origin;
 use super::tracker::LoadTracker;
-use crate::sleep::{SleepState, SleepTracker};
+use crate::sleep::SleepState;
 use hanse_api::services::top::{HOST_TIME_HEADER, RequestCounts, micros};
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_audit::context::AuditContext;
@@ -98,10 +98,13 @@ impl Measurement {
     }
 }
 
+/// Returns what this server knows of the tenant cluster with a project and a name.
+type KnownState<'a> = dyn Fn(&str, &str) -> Option<Arc<SleepState>> + Sync + 'a;
+
 /// Counts a request when it is dropped, so that one whose client has given up waiting is not missed.
 pub(crate) struct RequestMeter<'a> {
     tracker: &'a LoadTracker,
-    sleep: &'a SleepTracker,
+    known_state: &'a KnownState<'a>,
     audit: &'a AuditContext,
     measurement: Arc<Measurement>,
     started: Duration,
@@ -113,7 +116,7 @@ impl<'a> RequestMeter<'a> {
     /// Starts to measure a request, unless it is not addressed to a tenant cluster.
     pub(crate) fn start(
         tracker: &'a LoadTracker,
-        sleep: &'a SleepTracker,
+        known_state: &'a KnownState<'a>,
         audit: &'a AuditContext,
         extensions: &mut Extensions,
     ) -> Option<Self> {
@@ -123,7 +126,7 @@ impl<'a> RequestMeter<'a> {
         extensions.insert(Arc::clone(&measurement));
         Some(Self {
             tracker,
-            sleep,
+            known_state,
             audit,
             measurement,
             started: tracker.clock.mono(),
@@ -139,7 +142,7 @@ impl<'a> RequestMeter<'a> {
 
     fn tenant_state(&self) -> Option<Arc<SleepState>> {
         let (project, name) = self.audit.tenant()?;
-        self.sleep.known_state(project, name)
+        (self.known_state)(project, name)
     }
 
     fn record_authorized(&self, request: &Authorized, origin: Origin<'_>) {

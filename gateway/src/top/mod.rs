@@ -4,7 +4,10 @@
 //! - `tracker`: the histories of all tenant clusters, and their limits.
 //! - `meter`: measures one request, and decides whether it counts.
 //! - `metrics`: exports the busiest tenant clusters by name.
+//! - `benchmark`: runs the counting of one request alone, with the feature `micro`.
 
+#[cfg(feature = "micro")]
+pub(crate) mod benchmark;
 mod history;
 mod meter;
 pub(crate) mod metrics;

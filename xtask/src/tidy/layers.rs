@@ -99,7 +99,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "meta api base crypto state etcd tunnel consensus autoscaler testkit e2e chaos-tests",
+        "meta api base crypto state etcd tunnel consensus autoscaler gateway testkit e2e chaos-tests",
     ),
     (FEATURES, ""),
     ("xtask", ""),
