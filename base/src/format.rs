@@ -4,7 +4,7 @@
 //! changes anything else. Changes that a rolling upgrade must survive use the store's feature levels instead.
 
 /// Format version of this build. Raise it to refuse the data and the processes of all earlier builds.
-pub const VERSION: u32 = 7;
+pub const VERSION: u32 = 8;
 /// Name of the file that holds the version of a data directory.
 pub const MARKER_FILE: &str = "format";
 
