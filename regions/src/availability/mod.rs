@@ -27,7 +27,7 @@ use self::observer::Observer;
 use self::recorder::Recorder;
 use crate::cache::ManagementCache;
 
-pub use self::observer::{QuorumView, ReadQuorums};
+pub use self::observer::{QuorumView, ReadQuorums, ReplicaView};
 
 /// Starts the observer and the writer of the log in `objects`, and registers the controller and the metrics.
 pub(crate) fn register(

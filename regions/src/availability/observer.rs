@@ -17,14 +17,25 @@ use crate::cache::ManagementCache;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two samples above which this server was paused or its clock has jumped.
 const MAX_GAP: Duration = Duration::from_millis(2500);
+/// Time without a leader below which a group counts as available. A transfer of the leadership only delays requests.
+const MIN_LEADERLESS_TIME: Duration = Duration::from_secs(1);
 /// Name of the incident log of the management group.
 const MANAGEMENT_LOG: &str = "management";
+
+/// What one replica knows about the leader of its group.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaView {
+    /// True if it has a leader. That stays true for a few seconds after the leader has gone silent.
+    pub has_leader: bool,
+    /// Upper bound of the time since it has heard a leader. On one that has just resigned, it is its whole tenure.
+    pub staleness: Duration,
+}
 
 /// What a server knows about the quorums without asking another one.
 #[derive(Clone, Debug, Default)]
 pub struct QuorumView {
-    /// The store groups of which it has a replica, by ID. Each has the time for which it has had no leader, if any.
-    pub leaderless_for: BTreeMap<u32, Option<Duration>>,
+    /// Its replicas of store groups, by the ID of the group.
+    pub replicas: BTreeMap<u32, ReplicaView>,
     /// True if it has had no management quorum for so long that it rejects requests to the registry's tenant clusters.
     pub rejects_credentials: bool,
 }
@@ -50,13 +61,45 @@ pub(super) fn regional_log_name(group: u32, generation: u64) -> String {
 pub(super) struct Observer {
     cache: Arc<SharedCache<ManagementCache>>,
     clock: SharedClock,
-    seen: Arc<Mutex<IncidentLogSpec>>,
+    seen: Arc<Mutex<Seen>>,
 }
+
+/// The observations of one server.
+struct Seen {
+    log: IncidentLogSpec,
+    /// Time before the end of the log to which an incident may still be dated back.
+    in_doubt: Duration,
+}
+
+impl Seen {
+    /// Returns the part of the log that no later sample changes. A stored log is never corrected.
+    fn settled(&self) -> IncidentLogSpec {
+        let mut log = self.log.clone();
+        log.rewind(log.end().minus(self.in_doubt));
+        log
+    }
+}
+
+/// What one sample shows of the store groups that matter to a registry.
+#[derive(Debug, Default)]
+struct Quorums {
+    /// Those without a quorum, each with the time that this is known for.
+    failing: BTreeMap<u32, Duration>,
+    /// Longest time for which the leader of any other has not been heard.
+    in_doubt: Duration,
+}
+
+/// The monotonic time at which each replica is known to have had a leader, by the ID of its group. It only advances.
+type Contacts = BTreeMap<u32, Duration>;
 
 impl Observer {
     pub(super) fn new(cache: Arc<SharedCache<ManagementCache>>, clock: SharedClock) -> Self {
+        let seen = Seen {
+            log: IncidentLogSpec::new(clock.wall()),
+            in_doubt: Duration::ZERO,
+        };
         Self {
-            seen: Arc::new(Mutex::new(IncidentLogSpec::new(clock.wall()))),
+            seen: Arc::new(Mutex::new(seen)),
             cache,
             clock,
         }
@@ -64,27 +107,29 @@ impl Observer {
 
     /// Takes samples until the future is dropped.
     pub(super) async fn run(self, quorums: ReadQuorums) {
+        let mut contacts = Contacts::new();
         loop {
             self.clock.sleep(SAMPLE_INTERVAL).await;
 
             let view = quorums();
-            let failing = self.cache.read(|cache| failing_groups(cache, &view));
+            let mono = self.clock.mono();
+            let found = self.cache.read(|cache| assess(cache, &view, &mut contacts, mono));
             let now = self.clock.wall();
-            sample(&mut self.seen.lock(), &failing, view.rejects_credentials, now);
+            sample(&mut self.seen.lock(), &found, view.rejects_credentials, now);
         }
     }
 
     /// Returns true if this server has been observing since the end of the stored log `name`, or if there is none.
     pub(super) fn is_witness(&self, cache: &ManagementCache, name: &str) -> bool {
         let stored = cache.incident_logs.get_by_name(name);
-        stored.is_none_or(|stored| self.seen.lock().follows(&stored.object.spec))
+        stored.is_none_or(|stored| self.seen.lock().log.follows(&stored.object.spec))
     }
 
     /// Returns the stored log `name`, extended by what this server has seen since.
     pub(super) fn current_log(&self, cache: &ManagementCache, name: &str) -> IncidentLogSpec {
-        let seen = self.seen.lock();
+        let seen = self.seen.lock().settled();
         let Some(stored) = cache.incident_logs.get_by_name(name) else {
-            return seen.clone();
+            return seen;
         };
 
         let mut log = stored.object.spec.clone();
@@ -93,39 +138,50 @@ impl Observer {
     }
 }
 
-/// Returns the store groups without a quorum that matter to the registry, each with the time that this is known for.
-fn failing_groups(cache: &ManagementCache, view: &QuorumView) -> BTreeMap<u32, Duration> {
-    let mut failing = BTreeMap::new();
-    for (id, leaderless_for) in &view.leaderless_for {
-        let matters = cache.registry.as_ref().is_none_or(|(own, _)| own == id);
-        if matters && let Some(time) = leaderless_for {
-            failing.insert(*id, *time);
+/// Judges the store groups that matter to the registry, and updates `contacts`. `mono` is the monotonic time.
+fn assess(cache: &ManagementCache, view: &QuorumView, contacts: &mut Contacts, mono: Duration) -> Quorums {
+    contacts.retain(|id, _| view.replicas.contains_key(id));
+
+    let mut found = Quorums::default();
+    for (id, replica) in &view.replicas {
+        if cache.registry.as_ref().is_some_and(|(own, _)| own != id) {
+            continue;
+        }
+
+        let contact = contacts.entry(*id).or_default();
+        *contact = mono.saturating_sub(replica.staleness).max(*contact);
+        let silence = mono.saturating_sub(*contact);
+        if !replica.has_leader && silence >= MIN_LEADERLESS_TIME {
+            found.failing.insert(*id, silence);
+        } else {
+            found.in_doubt = found.in_doubt.max(silence);
         }
     }
 
     // The probe is slower, so it decides only where this server has no replica.
     for (id, (_, failures)) in &cache.groups.probes.failures {
         let is_used = !cache.groups.tenants.get(id).is_empty();
-        if *failures > 0 && is_used && !view.leaderless_for.contains_key(id) {
-            failing.insert(*id, Duration::ZERO);
+        if *failures > 0 && is_used && !view.replicas.contains_key(id) {
+            found.failing.insert(*id, Duration::ZERO);
         }
     }
-    failing
+    found
 }
 
-fn sample(seen: &mut IncidentLogSpec, failing: &BTreeMap<u32, Duration>, rejects_credentials: bool, now: Timestamp) {
-    if now.since(seen.end()) > MAX_GAP {
-        seen.observe(Some(Trouble::Unobserved), now, now);
+fn sample(seen: &mut Seen, found: &Quorums, rejects_credentials: bool, now: Timestamp) {
+    seen.in_doubt = found.in_doubt;
+    if now.since(seen.log.end()) > MAX_GAP {
+        seen.log.observe(Some(Trouble::Unobserved), now, now);
         return;
     }
 
-    let has_trouble = rejects_credentials || !failing.is_empty();
+    let has_trouble = rejects_credentials || !found.failing.is_empty();
     let trouble = has_trouble.then(|| Trouble::NoQuorum {
-        groups: BTreeSet::from_iter(failing.keys().copied()),
+        groups: BTreeSet::from_iter(found.failing.keys().copied()),
         management: rejects_credentials,
     });
-    let known_for = failing.values().min().copied().unwrap_or_default();
-    seen.observe(trouble, now.minus(known_for), now);
+    let known_for = found.failing.values().min().copied().unwrap_or_default();
+    seen.log.observe(trouble, now.minus(known_for), now);
 }
 
 #[cfg(test)]
@@ -133,13 +189,50 @@ mod tests {
     use super::*;
     use crate::testing::{Fixture, START};
 
+    fn replica(has_leader: bool, staleness_millis: u64) -> ReplicaView {
+        ReplicaView {
+            has_leader,
+            staleness: Duration::from_millis(staleness_millis),
+        }
+    }
+
+    fn view(replicas: impl IntoIterator<Item = (u32, ReplicaView)>) -> QuorumView {
+        QuorumView {
+            replicas: BTreeMap::from_iter(replicas),
+            rejects_credentials: false,
+        }
+    }
+
+    fn nothing_seen() -> Seen {
+        Seen {
+            log: IncidentLogSpec::new(START),
+            in_doubt: Duration::ZERO,
+        }
+    }
+
+    /// Takes one sample of each state of a replica, half a second apart, on a server that has run for an hour.
+    fn observe(states: &[ReplicaView]) -> Seen {
+        let fixture = Fixture::new();
+        let mut contacts = Contacts::new();
+        let mut seen = nothing_seen();
+        let mut elapsed = Duration::ZERO;
+        for state in states {
+            elapsed += Duration::from_millis(500);
+            let mono = Duration::from_secs(3600) + elapsed;
+            let found = assess(&fixture.cache, &view([(1, *state)]), &mut contacts, mono);
+            sample(&mut seen, &found, false, START.plus(elapsed));
+        }
+        seen
+    }
+
     #[test]
     fn replica_decides_before_the_probe_and_a_region_sees_only_its_group() {
-        let lost = Some(Duration::from_secs(2));
+        let led = replica(true, 0);
+        let lost = replica(false, 2000);
         for (case, replicas, probe_failures, registry, expected) in [
-            ("healthy", vec![(1, None)], 0, None, vec![]),
+            ("healthy", vec![(1, led)], 0, None, vec![]),
             ("no leader", vec![(1, lost)], 0, None, vec![1]),
-            ("slow probe", vec![(1, None)], 1, None, vec![]),
+            ("slow probe", vec![(1, led)], 1, None, vec![]),
             ("no replica", vec![], 1, None, vec![1]),
             ("region", vec![(1, lost), (5, lost)], 0, Some(5), vec![5]),
         ] {
@@ -148,13 +241,29 @@ mod tests {
             fixture.cache.groups.probes.failures.insert(1, (START, probe_failures));
             fixture.cache.registry = registry.map(|group| (group, "eu".to_owned()));
 
-            let view = QuorumView {
-                leaderless_for: BTreeMap::from_iter(replicas),
-                rejects_credentials: false,
-            };
-            let failing = Vec::from_iter(failing_groups(&fixture.cache, &view).into_keys());
-            assert_eq!(failing, expected, "{case}");
+            let mono = Duration::from_secs(60);
+            let found = assess(&fixture.cache, &view(replicas), &mut Contacts::new(), mono);
+            assert_eq!(Vec::from_iter(found.failing.into_keys()), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn transfer_of_the_leadership_is_no_incident_on_the_former_leader() {
+        let led = replica(true, 0);
+        let resigned = replica(false, 600_000);
+        for (case, states, incidents) in [
+            ("transfer", [led, led, resigned, led], 0),
+            ("no successor", [led, resigned, resigned, resigned], 1),
+        ] {
+            assert_eq!(observe(&states).log.count_after(START), incidents, "{case}");
+        }
+    }
+
+    #[test]
+    fn stored_log_does_not_cover_a_silence_that_may_become_an_incident() {
+        let states = [replica(true, 0), replica(true, 500), replica(true, 1000)];
+        let last_contact = START.plus(Duration::from_millis(500));
+        assert_eq!(observe(&states).settled().end(), last_contact);
     }
 
     #[test]
@@ -164,14 +273,10 @@ mod tests {
             management: true,
         };
         for (seconds, expected) in [(1, no_quorum), (3, Trouble::Unobserved)] {
-            let mut seen = IncidentLogSpec::new(START);
-            sample(
-                &mut seen,
-                &BTreeMap::new(),
-                true,
-                START.plus(Duration::from_secs(seconds)),
-            );
-            assert_eq!(seen.ongoing(), Some(&expected));
+            let mut seen = nothing_seen();
+            let now = START.plus(Duration::from_secs(seconds));
+            sample(&mut seen, &Quorums::default(), true, now);
+            assert_eq!(seen.log.ongoing(), Some(&expected));
         }
     }
 }

@@ -38,9 +38,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::{NoApiServer, START, tenant_ref, vci};
-use crate::QuorumView;
 use crate::servers::bootstrap::{ClusterSeed, Seed, bootstrap};
 use crate::service::{Regions, RegionsDeps};
+use crate::{QuorumView, ReplicaView};
 use hanse_fakes::{Cloud, FaultyStore, LinkState};
 
 /// Simulated time per [`Simulation::round`].
@@ -49,6 +49,15 @@ const ROUND: Duration = Duration::from_millis(250);
 const QUIET_ROUNDS: usize = 8;
 /// Number of rounds after which a test counts as hung.
 const MAX_ROUNDS: usize = 4000;
+
+/// Returns what a server knows whose only replica is that of the built-in store group.
+fn quorum_view(has_leader: bool) -> QuorumView {
+    let staleness = if has_leader { Duration::ZERO } else { Duration::MAX };
+    QuorumView {
+        replicas: [(BUILT_IN_ID, ReplicaView { has_leader, staleness })].into(),
+        rejects_credentials: false,
+    }
+}
 
 /// One server.
 pub(crate) struct Node {
@@ -457,10 +466,7 @@ impl Simulation {
         let replica = Arc::clone(tenants);
         let deps = RegionsDeps {
             lost_servers: Box::new(move || lost.lock().iter().cloned().collect()),
-            quorums: Arc::new(move || QuorumView {
-                leaderless_for: [(BUILT_IN_ID, (!replica.has_leader()).then_some(Duration::ZERO))].into(),
-                rejects_credentials: false,
-            }),
+            quorums: Arc::new(move || quorum_view(replica.has_leader())),
             external_url: "https://hanse.example".into(),
             tenant_domain: None,
             inspector: hanse_nodes::Inspector {

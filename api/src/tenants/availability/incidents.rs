@@ -114,7 +114,7 @@ impl IncidentLogSpec {
     }
 
     /// Forgets what is later than `now`. Otherwise a clock that was once ahead would stop the log.
-    fn rewind(&mut self, now: Timestamp) {
+    pub fn rewind(&mut self, now: Timestamp) {
         self.start = self.start.min(now);
         self.end = self.end.min(now);
         self.incidents.retain(|incident| incident.start < now);
