@@ -52,6 +52,13 @@ pub struct SessionState {
     pub since: Timestamp,
 }
 
+/// A period in which this server did not hear an agent, which has returned since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Silence {
+    pub(crate) from: Timestamp,
+    pub(crate) until: Timestamp,
+}
+
 /// A change to the cache. Reconcilers map it to the keys that it affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -174,6 +181,8 @@ pub struct ManagementCache {
     /// Results of [`Self::load_of`], by cluster.
     loads: Mutex<BTreeMap<String, usize>>,
     sessions: BTreeMap<String, SessionState>,
+    /// The latest silence of each agent, even if it was too short to count as a disconnection.
+    pub(crate) silences: BTreeMap<String, Silence>,
     started: Timestamp,
     /// Time before which this server's view of the agents was in doubt.
     observing_since: Timestamp,
@@ -369,13 +378,14 @@ impl ManagementCache {
         let mut changes = Vec::new();
         for cluster in connected {
             if !self.sessions.get(cluster).is_some_and(|p| p.connected) {
-                self.sessions.insert(
-                    cluster.clone(),
-                    SessionState {
-                        connected: true,
-                        since: now,
-                    },
-                );
+                let session = SessionState {
+                    connected: true,
+                    since: now,
+                };
+                if let Some(lost) = self.sessions.insert(cluster.clone(), session) {
+                    let from = lost.since;
+                    self.silences.insert(cluster.clone(), Silence { from, until: now });
+                }
                 changes.push(Change::SessionState(cluster.clone()));
             }
         }
@@ -700,6 +710,7 @@ impl Cache for ManagementCache {
         self.observing_since = old.observing_since;
         self.groups.probes = std::mem::take(&mut old.groups.probes);
         self.sessions = std::mem::take(&mut old.sessions);
+        self.silences = std::mem::take(&mut old.silences);
         self.tenant_domain = old.tenant_domain.take();
         self.registry = old.registry.take();
         self.intents.inherit(&old.intents);

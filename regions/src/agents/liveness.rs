@@ -14,7 +14,7 @@ use hanse_controller::SharedCache;
 use hanse_tunnel::AgentHub;
 use tokio_util::sync::CancellationToken;
 
-use crate::cache::ManagementCache;
+use crate::cache::{ManagementCache, Silence};
 
 /// Interval between samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -26,6 +26,8 @@ pub(super) const MAX_PROMPT_AGENTS: usize = 200;
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Time between two samples above which this server was paused or its clock has jumped. Such a gap is not silence.
 const MAX_GAP: Duration = Duration::from_millis(2500);
+/// Shortest silence that is remembered, because the agent may have restarted in it.
+const MIN_SILENCE: Duration = Duration::from_millis(1500);
 
 /// What was last seen of an agent that has a session.
 #[derive(Debug)]
@@ -42,6 +44,8 @@ struct Verdict {
     connected: Option<BTreeSet<String>>,
     /// The agents that were just lost, with the time at which they were last heard.
     lost: Vec<(String, Timestamp)>,
+    /// The agents that are heard again before they counted as lost.
+    resumed: Vec<(String, Silence)>,
     /// True if there was a gap before this sample.
     follows_gap: bool,
 }
@@ -67,6 +71,7 @@ impl Detector {
             let datagrams = activity.get(&cluster).copied();
             let old = before.remove(&cluster);
             let was_connected = old.as_ref().is_some_and(|old| !old.is_silent);
+            let heard_before = old.as_ref().map_or(now, |old| old.at);
             let quiet = old.filter(|old| datagrams.is_none() || datagrams == old.datagrams);
             let (at, is_silent) = match quiet {
                 Some(old) if old.is_silent => (old.at, true),
@@ -76,6 +81,10 @@ impl Detector {
 
             if was_connected && is_silent {
                 verdict.lost.push((cluster.clone(), at));
+            }
+            if was_connected && !verdict.follows_gap && at.since(heard_before) >= MIN_SILENCE {
+                let from = heard_before;
+                verdict.resumed.push((cluster.clone(), Silence { from, until: at }));
             }
             let is_connected = !is_silent;
             is_changed |= was_connected != is_connected;
@@ -133,6 +142,8 @@ pub(crate) async fn track_sessions(
             });
         }
 
+        remember_silences(cache, verdict.resumed);
+
         tokio::select! {
             () = cancel.cancelled() => return,
             () = clock.sleep(SAMPLE_INTERVAL) => {}
@@ -140,6 +151,17 @@ pub(crate) async fn track_sessions(
                 return;
             }
         }
+    }
+}
+
+/// Records the short silences of the agents that run control planes. No other can explain an outage.
+fn remember_silences(cache: &SharedCache<ManagementCache>, mut resumed: Vec<(String, Silence)>) {
+    resumed.retain(|(cluster, _)| cache.read(|cache| cache.active_on(cluster).next().is_some()));
+    if !resumed.is_empty() {
+        cache.update(|cache| {
+            cache.silences.extend(resumed);
+            Vec::new()
+        });
     }
 }
 
@@ -164,6 +186,24 @@ mod tests {
             }
         }
         seen
+    }
+
+    #[test]
+    fn silence_that_ends_before_the_loss_is_reported() {
+        let second = |number: i64| Timestamp::from_millis(number * 1000);
+        let mut detector = Detector::default();
+        let mut resumed = Vec::new();
+        for (number, datagrams) in (0..).zip([7, 8, 8, 8, 1, 2]) {
+            let sessions = BTreeSet::from(["eu".to_owned()]);
+            let activity = BTreeMap::from([("eu".to_owned(), datagrams)]);
+            resumed.extend(detector.sample(sessions, &activity, second(number)).resumed);
+        }
+
+        let silence = Silence {
+            from: second(1),
+            until: second(4),
+        };
+        assert_eq!(resumed, [("eu".to_owned(), silence)]);
     }
 
     #[test]

@@ -13,12 +13,13 @@ use hanse_api::kinds::AVAILABILITY_RECORDS;
 use hanse_api::tenants::availability::{
     AvailabilityRecord, AvailabilityRecordSpec, IncidentLog, IncidentLogSpec, MAX_INCIDENTS, Service, Situation,
 };
+use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_controller::{CachedObject, ObjectRef, Plan, QueueKey, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::{Objects, Op};
 
 use super::log_writer::{CHECK_INTERVAL, TAKEOVER_AFTER};
 use super::observer::{Observer, log_name};
-use super::situation::{assess, wake_deadline};
+use super::situation::{Finding, account_for_silence, assess, report_deadline, wake_deadline};
 use crate::cache::{Change, ManagementCache};
 
 /// Number of records per commit. The largest has about 25 KiB.
@@ -196,7 +197,7 @@ impl Recorder {
 /// Plans the records of the tenant clusters whose primary host is `cluster`. `log` has the name `name`.
 fn plan_host(cache: &ManagementCache, cluster: &str, name: &str, log: &IncidentLogSpec, now: Timestamp) -> Plan<Step> {
     let mut updates = Vec::new();
-    let mut deadlines = Vec::new();
+    let mut deadlines = Vec::from_iter(cache.silences.get(cluster).copied().map(report_deadline));
     for (key, _) in cache.hosted_by(cluster) {
         updates.extend(update_of(cache, key, name, log, now));
         deadlines.extend(
@@ -245,7 +246,17 @@ fn update_of(
         (!session.connected).then_some(session.since)
     };
     let recorded = record.map(|record| &record.situation().service);
-    let finding = assess(&tenant.object, recorded, lost_at, now);
+    let mut finding = assess(&tenant.object, recorded, lost_at, now);
+    if let Some(record) = record
+        && let Some(silence) = cache.silences.get(host(&tenant.object))
+    {
+        let recorded = Finding {
+            service: record.situation().service.clone(),
+            since: record.since(),
+        };
+        finding = account_for_silence(finding, &tenant.object, &recorded, *silence, now);
+    }
+
     let situation = Situation {
         service: finding.service,
         group: (!tenant.object.status.has_state_in_cluster()).then(|| store.spec.group_id()),

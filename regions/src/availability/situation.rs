@@ -2,16 +2,21 @@
 
 use std::time::Duration;
 
-use hanse_api::Timestamp;
 use hanse_api::fleet::{HostChangeReason, Routes};
 use hanse_api::tenants::availability::{OutageCause, Service};
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
+use hanse_api::{Conditions as _, Timestamp};
+
+use crate::cache::Silence;
+use crate::tenants::conditions::ONLINE;
 
 /// Time for which a wake counts as sleep. Gateways hold requests for as long.
 const WAKE_ALLOWANCE: Duration = Duration::from_secs(30);
 /// Longest time by which an outage is dated back. It covers the takeover of a lease.
 const MAX_BACKDATING: Duration = Duration::from_secs(30);
+/// Time after the return of a host within which its reports reach the status. It covers the takeover of a lease.
+const REPORT_DELAY: Duration = Duration::from_secs(6);
 
 /// What a control plane does, and since when.
 #[derive(Debug, PartialEq, Eq)]
@@ -79,6 +84,53 @@ pub(super) fn assess(
     })
 }
 
+/// Returns the time from which a status that has not changed since a `silence` of its host is believed.
+pub(super) fn report_deadline(silence: Silence) -> Timestamp {
+    silence.until.plus(REPORT_DELAY)
+}
+
+/// Corrects a `finding` by the latest `silence` of the tenant cluster's host, given what was `recorded` and since when.
+///
+/// A host may have restarted in its silence. The status then shows the control plane as ready until a report arrives,
+/// although it has been down since the silence began.
+pub(super) fn account_for_silence(
+    finding: Finding,
+    tenant: &VirtualClusterInstance,
+    recorded: &Finding,
+    silence: Silence,
+    now: Timestamp,
+) -> Finding {
+    let primary = host(tenant);
+    let up = Service::Up {
+        cluster: primary.to_owned(),
+    };
+    let down = |cause| Service::Down {
+        cause,
+        cluster: primary.to_owned(),
+    };
+    let awaits_report = now < report_deadline(silence);
+    let dated = |service: Service, since: Timestamp| Finding {
+        service,
+        since: since.max(now.minus(MAX_BACKDATING)).min(now),
+    };
+
+    let has_failed = recorded.service == up && finding.service == down(OutageCause::NotReady);
+    if has_failed && awaits_report && silence.from >= recorded.since {
+        return dated(down(OutageCause::HostLost), silence.from);
+    }
+
+    let has_returned = recorded.service == down(OutageCause::HostLost) && finding.service == up;
+    let online = tenant.status.conditions.find(ONLINE);
+    let is_unconfirmed = online.is_some_and(|condition| condition.last_transition_time < silence.from);
+    if !has_returned || !is_unconfirmed || silence.until < recorded.since {
+        finding
+    } else if awaits_report {
+        dated(down(OutageCause::HostLost), now)
+    } else {
+        dated(up, silence.until)
+    }
+}
+
 fn cause_of(status: &VciStatus, is_host_lost: bool) -> OutageCause {
     let last_change = status.placement.history.last();
     let is_moving = last_change.is_some_and(|change| {
@@ -102,6 +154,7 @@ fn cause_of(status: &VciStatus, is_host_lost: bool) -> OutageCause {
 mod tests {
     use super::*;
     use crate::testing::START;
+    use hanse_api::Condition;
     use hanse_api::fleet::{HostChange, StandbyStatus};
     use hanse_api::tenants::sleep::{Client, SleepTransition, WakeCause};
 
@@ -150,6 +203,41 @@ mod tests {
     fn down(cause: OutageCause, cluster: &str) -> Service {
         let cluster = cluster.to_owned();
         Service::Down { cause, cluster }
+    }
+
+    #[test]
+    fn outage_covers_a_silence_in_which_the_host_has_restarted() {
+        let lost = || down(OutageCause::HostLost, "eu");
+        let not_ready = || down(OutageCause::NotReady, "eu");
+
+        // The facts, the recorded service and its age, the age of the end of a silence of 3 s, and what is expected.
+        for (facts, recorded, recorded_age, silence_age, expected, age) in [
+            ("restarted", up("eu"), 60, 2, lost(), 5),
+            ("crashed much later", up("eu"), 60, 20, not_ready(), 0),
+            ("started after the silence", up("eu"), 1, 2, not_ready(), 0),
+            ("online", up("eu"), 60, 2, up("eu"), 0),
+            ("online, but it may have restarted", lost(), 5, 2, lost(), 0),
+            ("online, and it has not restarted", lost(), 9, 6, up("eu"), 6),
+            ("online, confirmed", lost(), 5, 2, up("eu"), 0),
+            ("online, silence before the outage", lost(), 5, 20, up("eu"), 0),
+        ] {
+            let mut tenant = tenant(facts);
+            let changed_at = ago(if facts.contains("confirmed") { 0 } else { 100 });
+            let online = Condition::yes(ONLINE, "Reachable", "it is reachable");
+            tenant.status.conditions.set(online, 1, changed_at);
+
+            let silence = Silence {
+                from: ago(silence_age + 3),
+                until: ago(silence_age),
+            };
+            let recorded = Finding {
+                service: recorded,
+                since: ago(recorded_age),
+            };
+            let finding = assess(&tenant, Some(&recorded.service), |_| None, START);
+            let finding = account_for_silence(finding, &tenant, &recorded, silence, START);
+            assert_eq!((finding.service, finding.since), (expected, ago(age)), "{facts}");
+        }
     }
 
     #[test]
