@@ -10,8 +10,9 @@ use crate::checkers::CheckResult;
 use crate::history::{History, RecordedAvailability, TENANT};
 use crate::report::{Measurement, Observations};
 
-/// Time without a served request through any region from which the clients have seen an outage.
-const MIN_OUTAGE: Duration = Duration::from_secs(2);
+/// Time without a served request through any region from which the clients have seen an outage. It is the
+/// shortest election that is recorded, which would otherwise count as an error with its whole length.
+const MIN_OUTAGE: Duration = Duration::from_secs(1);
 /// Largest part of one outage that only one side may have seen.
 const MAX_ERROR: Duration = Duration::from_secs(20);
 /// Time around a skewed clock that is not compared. It is twice the largest skew.
@@ -116,9 +117,22 @@ mod tests {
     /// Returns the spans of `sign` in a timeline with one character for each 10 seconds.
     fn spans(timeline: &str, sign: char) -> Vec<Span> {
         let others = timeline.char_indices().filter(|(_, found)| *found != sign);
-        let seconds = others.flat_map(|(index, _)| index as u64 * 10..=index as u64 * 10 + 10);
+        let halves = others.flat_map(|(index, _)| index as u64 * 20..=index as u64 * 20 + 20);
         let run = Duration::ZERO..Duration::from_secs(timeline.len() as u64 * 10);
-        silences(seconds.map(Duration::from_secs), run)
+        silences(halves.map(|half| Duration::from_millis(half * 500)), run)
+    }
+
+    #[test]
+    fn short_outage_is_compared_with_its_own_silence() {
+        let millis = Duration::from_millis;
+        let seen = silences([millis(500), millis(2250)].into_iter(), Duration::ZERO..millis(2500));
+        let election = millis(500)..millis(2000);
+        let recorded = RecordedAvailability {
+            outages: Vec::from([election]),
+            unobserved: Vec::new(),
+            listed_since: Duration::ZERO,
+        };
+        assert_eq!(compare(&seen, &recorded, &[]).1.seconds, [0.25]);
     }
 
     #[test]
