@@ -70,6 +70,20 @@ pub enum Bug {
     UnfencedStandby,
     /// The revocation of a standby's agent does not replace the keys that it had.
     UnrotatedStandbyKeys,
+    /// A restore to a point in time includes the changes after that time.
+    LaterChanges,
+    /// A restore to a point in time has only the snapshot.
+    NoChanges,
+    /// The status lists times before the start of the history.
+    UnarchivedTime,
+    /// A tenant cluster counts as up until its status shows that its host is lost.
+    UnrecordedHostLoss,
+    /// A store group without a quorum causes no incident.
+    UnrecordedQuorumLoss,
+    /// A sleeping tenant cluster counts as down.
+    SleepAsOutage,
+    /// A recorded outage never ends.
+    EndlessOutage,
     /// A machine outlives the object that claimed it.
     LeakedMachine,
     /// An audit event does not link to its predecessor.
@@ -99,6 +113,13 @@ impl Bug {
             Self::UnfencedPromotion => "UnfencedPromotion",
             Self::UnfencedStandby => "UnfencedStandby",
             Self::UnrotatedStandbyKeys => "UnrotatedStandbyKeys",
+            Self::LaterChanges => "LaterChanges",
+            Self::NoChanges => "NoChanges",
+            Self::UnarchivedTime => "UnarchivedTime",
+            Self::UnrecordedHostLoss => "UnrecordedHostLoss",
+            Self::UnrecordedQuorumLoss => "UnrecordedQuorumLoss",
+            Self::SleepAsOutage => "SleepAsOutage",
+            Self::EndlessOutage => "EndlessOutage",
             Self::LeakedMachine => "LeakedMachine",
             Self::BrokenAuditChain => "BrokenAuditChain",
             Self::NoConvergence => "NoConvergence",

@@ -30,19 +30,26 @@ const MEMORY_DIRECTORY: &str = "/dev/shm";
 /// Start of the name of a run's directory. The ID of its process follows.
 const DIRECTORY_PREFIX: &str = "hanse-sim-";
 /// The bugs that a simulation can plant.
-const PLANTED_BUGS: [Bug; 13] = [
+const PLANTED_BUGS: [Bug; 20] = [
     Bug::AbortNeedsTarget,
     Bug::EarlyReclaim,
+    Bug::EndlessOutage,
     Bug::LateAllotment,
+    Bug::LaterChanges,
+    Bug::NoChanges,
     Bug::NoNotice,
     Bug::NoSeal,
     Bug::OwnerChangeInRegion,
     Bug::SkippedKeyCopies,
+    Bug::SleepAsOutage,
     Bug::StaleRead,
+    Bug::UnarchivedTime,
     Bug::UncheckedSleep,
     Bug::UncommittedPlacement,
     Bug::UnfencedPromotion,
     Bug::UnfencedStandby,
+    Bug::UnrecordedHostLoss,
+    Bug::UnrecordedQuorumLoss,
     Bug::UnrotatedStandbyKeys,
 ];
 

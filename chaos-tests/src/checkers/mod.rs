@@ -4,6 +4,7 @@
 //! violation that either case explains.
 
 mod audit_chain;
+pub mod availability;
 mod convergence;
 mod fencing;
 mod linearizability;

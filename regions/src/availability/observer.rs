@@ -8,6 +8,8 @@ use std::time::Duration;
 use hanse_api::Timestamp;
 use hanse_api::tenants::availability::{IncidentLogSpec, Trouble};
 use hanse_base::clock::SharedClock;
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 use hanse_controller::SharedCache;
 use parking_lot::Mutex;
 
@@ -176,7 +178,7 @@ fn sample(seen: &mut Seen, found: &Quorums, rejects_credentials: bool, now: Time
     }
 
     let has_trouble = rejects_credentials || !found.failing.is_empty();
-    let trouble = has_trouble.then(|| Trouble::NoQuorum {
+    let trouble = (has_trouble && !is_planted(Bug::UnrecordedQuorumLoss)).then(|| Trouble::NoQuorum {
         groups: BTreeSet::from_iter(found.failing.keys().copied()),
         management: rejects_credentials,
     });

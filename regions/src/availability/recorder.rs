@@ -14,6 +14,8 @@ use hanse_api::tenants::availability::{
     AvailabilityRecord, AvailabilityRecordSpec, IncidentLog, IncidentLogSpec, MAX_INCIDENTS, Service, Situation,
 };
 use hanse_api::tenants::virtual_cluster_instance::host;
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 use hanse_controller::{CachedObject, ObjectRef, Plan, QueueKey, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::{Objects, Op};
 
@@ -243,7 +245,7 @@ fn update_of(
 
     let lost_at = |cluster: &str| {
         let session = cache.session_state(cluster);
-        (!session.connected).then_some(session.since)
+        (!session.connected && !is_planted(Bug::UnrecordedHostLoss)).then_some(session.since)
     };
     let recorded = record.map(|record| &record.situation().service);
     let mut finding = assess(&tenant.object, recorded, lost_at, now);
@@ -264,6 +266,7 @@ fn update_of(
     };
 
     let is_due = match record {
+        Some(_) if is_planted(Bug::EndlessOutage) && matches!(recorded, Some(Service::Down { .. })) => false,
         Some(record) => *record.situation() != situation || log.count_after(record.since()) > MAX_PENDING_INCIDENTS,
         // The first start is not an outage.
         None => matches!(situation.service, Service::Up { .. }),

@@ -7,6 +7,8 @@ use hanse_api::tenants::availability::{OutageCause, Service};
 use hanse_api::tenants::virtual_cluster_instance::host;
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 use hanse_api::{Conditions as _, Timestamp};
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 
 use crate::cache::Silence;
 use crate::tenants::conditions::ONLINE;
@@ -41,7 +43,7 @@ pub(super) fn assess(
 ) -> Finding {
     let status = &tenant.status;
     let from_now = |service: Service| Finding { service, since: now };
-    if status.is_asleep() {
+    if status.is_asleep() && !is_planted(Bug::SleepAsOutage) {
         return from_now(Service::Asleep);
     }
 

@@ -3,6 +3,8 @@
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use hanse_api::Timestamp;
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 use hanse_state::pb::event::EventType;
 use hanse_state::pb::{Event, KeyValue};
 use prost::Message;
@@ -53,7 +55,7 @@ impl Fold {
 
         self.buffer.extend_from_slice(chunk);
         while let Some(revision) = self.next_revision()? {
-            if revision.time_millis > self.at.as_millis() {
+            if revision.time_millis > self.at.as_millis() && !is_planted(Bug::LaterChanges) {
                 self.is_complete = true;
                 break;
             }

@@ -10,7 +10,8 @@ use hanse_api::services::Snapshot;
 use hanse_api::services::history::ChangeArchive;
 use hanse_api::services::history_rules::NotRestorable;
 use hanse_base::clock::Clock;
-use hanse_base::simulation::{block_on, spawn_blocking};
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::{block_on, is_planted, spawn_blocking};
 use hanse_state::backup::format::BackupEntry;
 use hanse_state::backup::{BackupError, BackupReader};
 use hanse_state::objects::{Conflict as _, Objects};
@@ -62,7 +63,7 @@ impl Contents {
         snapshot: &Snapshot,
         at: Option<Timestamp>,
     ) -> Result<Self, SnapshotError> {
-        let changes = match at {
+        let changes = match at.filter(|_| !is_planted(Bug::NoChanges)) {
             Some(at) => Box::pin(changes_until(files, objects, clock, snapshot, at)).await?,
             None => LastValues::new(),
         };

@@ -124,7 +124,7 @@ pub(super) fn machines(fleet: &mut Fleet, elapsed: Duration) {
 
     let mut lost = None;
     for (uid, tenant) in &mut fleet.tenants {
-        let is_accepted = tenant.may_lose_work || tenant.may_be_deleted || tenant.may_lose_data;
+        let is_accepted = tenant.may_lose_work || tenant.may_be_deleted || tenant.may_lose_data();
         for (name, pod) in &mut tenant.pods {
             let gone = pod.machine.take_if(|claim| !cloud.machines.contains_key(claim));
             if gone.is_some() && !is_accepted && step_start() > pod.created_at + PROTECTED_AGE {

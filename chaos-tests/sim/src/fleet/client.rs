@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use http::Method;
 use http_body_util::{BodyExt as _, Full};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -145,6 +145,17 @@ impl Client {
 
     pub(super) async fn post(self, path: &str, body: &Value) -> Response {
         self.send(Method::POST, path, body).await
+    }
+
+    /// Posts `request`, and again with `confirmLoss` if it needs that.
+    pub(super) async fn post_and_confirm(self, path: &str, mut request: Value) -> Response {
+        let response = self.post(path, &request).await;
+        let Some(code) = response.confirmation_code() else {
+            return response;
+        };
+
+        request["confirmLoss"] = json!(code);
+        self.post(path, &request).await
     }
 
     pub(super) async fn patch(self, path: &str, body: &Value) -> Response {

@@ -4,6 +4,7 @@
 use super::checks;
 use super::state::{CLUSTERS, Pod, Tenant, agent, fleet, wall};
 use super::store_calls::{Host, Read};
+use super::timeline::Timeline;
 use crate::world::{random_millis, step_start};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -159,8 +160,10 @@ async fn serve_pods(host: &Host, head: &RequestHead, body: Body) -> Result<Value
     if head.method == Method::POST {
         let pod: Value = serde_json::from_slice(&body.collect().await?.to_bytes())?;
         let name = pod["metadata"]["name"].as_str().context("the pod has no name")?;
+        record(host, Timeline::begin_creation, name);
         let created = host.swap(format!("{PODS}{name}"), 0, Some(stored_pod())).await?;
         created.context("the pod exists")?;
+        record(host, Timeline::acknowledge, name);
 
         let known = Pod {
             created_at: step_start(),
@@ -181,11 +184,23 @@ async fn serve_pods(host: &Host, head: &RequestHead, body: Body) -> Result<Value
             pods.iter().find(|pod| known.remove(&pod_name(&pod.key)).is_some())
         });
         let oldest = oldest.context("there is no pod")?;
-        let key = format!("{PODS}{}", pod_name(&oldest.key));
-        host.swap(key, oldest.mod_revision, None).await?;
+        let name = pod_name(&oldest.key);
+        record(host, Timeline::begin_deletion, &name);
+        if host
+            .swap(format!("{PODS}{name}"), oldest.mod_revision, None)
+            .await?
+            .is_some()
+        {
+            record(host, Timeline::acknowledge, &name);
+        }
     }
 
     Ok(json!({ "names": Vec::from_iter(pods.iter().map(|pod| pod_name(&pod.key))) }))
+}
+
+/// Adds an `event` of the pod `name` to the timeline of the tenant cluster.
+fn record(host: &Host, event: fn(&mut Timeline, &str, Duration), name: &str) {
+    fleet(|fleet| event(&mut fleet.tenant(&host.uid).timeline, name, step_start()));
 }
 
 /// The part of a control plane that manages its nodes.

@@ -2,7 +2,7 @@
 
 use super::client::{Client, HANSE, LOFT, pods, text};
 use super::state::{CLUSTERS, Enrolment, OWNER_PODS, PROJECT_PODS, PROJECTS, REGIONS, fleet, key_ids};
-use super::{keyring, maintenance};
+use super::{availability, keyring, maintenance, point_in_time};
 use crate::world::{HOSTS, machine, step_start};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use hanse_api::fleet::placement_status::MAX_STANDBY_FAILURES;
@@ -57,9 +57,14 @@ pub(super) async fn check() -> Result<()> {
     // A new signing key is published for five minutes, and a request waits for the rotation that is in progress.
     eventually("stuck", async || place_pending().await.and(rotations_begun().await)).await?;
     eventually("stuck", async || place_pending().await.and(settled_tenants().await)).await?;
+    for point in fleet(|fleet| std::mem::take(&mut fleet.refused_times)).into_values() {
+        eventually("listed time", async || point_in_time::retry_refused(&point).await).await?;
+        eventually("stuck", settled_tenants).await?;
+    }
     eventually("stuck", finished_snapshots).await?;
     // The later checks show that everything works without the old keys.
     eventually("stuck", keyring::finish_rotations).await?;
+    eventually("stale availability", availability_agrees).await?;
     eventually("unavailable", all_serve).await?;
     // All tenant clusters are awake now, so their control planes show what each has.
     eventually("no standby", all_standbys_ready).await?;
@@ -363,6 +368,14 @@ async fn finished_snapshots() -> Result<()> {
             snapshot["metadata"]["name"],
             snapshot["status"]
         );
+    }
+    Ok(())
+}
+
+async fn availability_agrees() -> Result<()> {
+    for tenant in tenants().await? {
+        let is_asleep = text(&tenant, "/status/phase") == "Sleeping";
+        availability::check_settled(&path_of(&tenant), is_asleep).await?;
     }
     Ok(())
 }

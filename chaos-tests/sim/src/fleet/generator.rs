@@ -131,7 +131,7 @@ impl Generator {
             create: Enabled::new(OPERATIONS[CREATE], &mut rng),
             start_pod: Enabled::new(OPERATIONS[START_POD], &mut rng),
             preparations,
-            operations: subset(OPERATIONS, workload, operation_share, &mut rng),
+            operations: subset(&workload.operations(), workload, operation_share, &mut rng),
             faults: subset(FAULTS, workload, fault_share, &mut rng),
             slots: &SLOTS[..rng.random_range(1..=SLOTS.len())],
             rng,

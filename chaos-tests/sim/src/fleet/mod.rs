@@ -7,9 +7,11 @@
 //! - `checks` must hold at all times, and `convergence` at the end. `coverage` tells what the runs did not reach.
 //! - `maintenance` has the requests and the checks of patch releases, and `keyring` those of the seal key.
 //!   `replacement` follows the plan for a lost region.
+//! - `point_in_time` compares restored pods with their `timeline`, and `availability` checks the recorded outages.
 //! - `budgets` counts the work of common operations.
 
 mod agent;
+mod availability;
 mod budgets;
 mod checks;
 mod client;
@@ -23,11 +25,13 @@ mod keyring;
 mod maintenance;
 mod network;
 mod operations;
+mod point_in_time;
 mod replacement;
 mod server;
 mod setup;
 mod state;
 mod store_calls;
+mod timeline;
 mod workloads;
 
 pub(crate) use coverage::{REACHED_PREFIX, unreached_states};
@@ -38,7 +42,7 @@ use crate::world::{HOSTS, machine, pick, step_start};
 use anyhow::{Result, bail};
 use futures::FutureExt as _;
 use history::{Entry, Wait};
-use state::{MachineChange, REGIONS, fleet};
+use state::{Fleet, MachineChange, REGIONS, fleet};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_local};
@@ -139,6 +143,7 @@ async fn keep_checking() {
         sleep(CHECK_INTERVAL).await;
         fleet(|fleet| checks::machines(fleet, CHECK_INTERVAL));
         fleet(maintenance::check_upgrades);
+        fleet(Fleet::extend_calm_period);
     }
 }
 
@@ -149,6 +154,7 @@ async fn take_steps(steps: Vec<Entry>) {
     for entry in steps {
         wait(entry.wait).await;
         tracing::info!("step {entry}");
+        fleet(|fleet| fleet.started_steps += 1);
         let action = (entry.action.run)(entry.resolve().await);
         running.spawn_local(async move {
             if let Err(error) = action.await {

@@ -1,5 +1,6 @@
 //! The layout of the installation, and what its clients and fakes have seen. The checks use nothing else.
 
+use super::timeline::Timeline;
 use crate::cluster::Fault;
 use crate::world::step_start;
 use bytes::Bytes;
@@ -181,6 +182,7 @@ pub(super) struct Tenant {
     pub(super) name: String,
     pub(super) owner: Owner,
     pub(super) pods: BTreeMap<String, Pod>,
+    pub(super) timeline: Timeline,
     /// The name of a node that its users have seen last.
     pub(super) last_node: Option<String>,
     /// By host epoch.
@@ -191,10 +193,34 @@ pub(super) struct Tenant {
     pub(super) cut_off: String,
     /// True once a request may have deleted it, after which its pods may not count against quotas.
     pub(super) may_be_deleted: bool,
-    /// True once a request may have replaced its objects with older ones.
-    pub(super) may_lose_data: bool,
+    /// Time of the first request that may have replaced its objects with older ones.
+    pub(super) restore_requested_at: Option<Duration>,
+    /// True while a user waits for its restore to a point in time.
+    pub(super) awaits_restore: bool,
     /// True once a user has accepted the loss of its running pods.
     pub(super) may_lose_work: bool,
+}
+
+impl Tenant {
+    /// Records that a request may replace its objects with older ones. Returns the time of the first earlier one.
+    pub(super) fn permit_restore(&mut self) -> Option<Duration> {
+        let earlier = self.restore_requested_at;
+        self.restore_requested_at.get_or_insert(step_start());
+        earlier
+    }
+
+    /// Returns true once a request may have done so.
+    pub(super) const fn may_lose_data(&self) -> bool {
+        self.restore_requested_at.is_some()
+    }
+}
+
+/// A time that the status of a tenant cluster has listed.
+#[derive(Clone, Debug)]
+pub(super) struct RestorePoint {
+    pub(super) tenant: Slot,
+    pub(super) uid: String,
+    pub(super) time: Timestamp,
 }
 
 /// A fake control plane on one host.
@@ -332,6 +358,12 @@ pub(super) struct Fleet {
     pub(super) homes: BTreeMap<(String, String), usize>,
     /// The time since which no fault has been in effect, apart from `abandoned`.
     pub(super) healed_at: Option<Duration>,
+    /// The start and the end of each period without any fault.
+    pub(super) calm_periods: BTreeMap<Duration, Duration>,
+    /// Number of steps of the history that have started.
+    pub(super) started_steps: usize,
+    /// The latest listed time whose restore was refused, by the UID of its tenant cluster.
+    pub(super) refused_times: BTreeMap<String, RestorePoint>,
     /// A region that must stay stopped for now.
     pub(super) abandoned: Option<usize>,
     /// True once an operator may have given up a region, with its allowances and its latest records.
@@ -371,9 +403,16 @@ impl Fleet {
         self.commits.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
 
+    /// Records that no fault is in effect now, if that is so.
+    pub(super) fn extend_calm_period(&mut self) {
+        if let Some(start) = self.healed_at.filter(|_| self.abandoned.is_none()) {
+            self.calm_periods.insert(start, step_start());
+        }
+    }
+
     /// Returns true if a restore or the loss of its region may have taken acknowledged writes from a tenant cluster.
     pub(super) fn may_have_lost_data(&self, uid: &str) -> bool {
-        self.tenants.get(uid).is_some_and(|tenant| tenant.may_lose_data) || self.may_have_lost_region(uid)
+        self.tenants.get(uid).is_some_and(Tenant::may_lose_data) || self.may_have_lost_region(uid)
     }
 
     /// Returns true if a tenant cluster may have been run by a region that was given up.

@@ -4,14 +4,14 @@
 //! concentrate on one part of the system, as the workloads of FoundationDB's simulation do.
 
 use super::history::Target;
-use super::operations::Action;
+use super::operations::{Action, EXCLUSIVE_OPERATIONS, OPERATIONS};
 use anyhow::{Context as _, Result};
 
 /// The actions that a seed concentrates on.
 #[derive(Clone, Copy)]
 pub(super) struct Workload {
     pub(super) name: &'static str,
-    /// Its relative frequency among the seeds.
+    /// Its relative frequency among the seeds. With 0, it runs only if it is named.
     pub(super) weight: u32,
     /// The server that has most of its faults.
     pub(super) target: Target,
@@ -156,6 +156,25 @@ pub(super) const WORKLOADS: &[Workload] = &[
             "hold_resource",
         ],
     },
+    Workload {
+        name: "history",
+        weight: 0,
+        target: Target::Coordinator,
+        opening: &["measure_outage"],
+        preparations: &["wake", "enable_history"],
+        actions: &[
+            "start_pod",
+            "stop_pod",
+            "restore_time",
+            "migrate",
+            "move_host",
+            "rotate_key",
+            "isolate",
+            "kill",
+            "lose_host",
+            "hide_commits",
+        ],
+    },
 ];
 
 impl Workload {
@@ -170,6 +189,12 @@ impl Workload {
             Action::named(name).with_context(|| format!("the workload {} has no action {name}", self.name))?;
         }
         Ok(())
+    }
+
+    /// Returns the operations of which a seed gets a subset.
+    pub(super) fn operations(&self) -> Vec<Action> {
+        let own = EXCLUSIVE_OPERATIONS.iter().filter(|action| self.includes(action));
+        OPERATIONS.iter().chain(own).copied().collect()
     }
 
     pub(super) const fn is_mixed(&self) -> bool {

@@ -137,6 +137,41 @@ fn keys_that_outlive_a_revoked_standby_are_caught() {
     history_catches(Bug::UnrotatedStandbyKeys, "leaked key:");
 }
 
+#[test]
+fn restore_of_later_changes_is_caught() {
+    history_catches(Bug::LaterChanges, "wrong restore:");
+}
+
+#[test]
+fn restore_without_the_changes_is_caught() {
+    history_catches(Bug::NoChanges, "wrong restore:");
+}
+
+#[test]
+fn listed_time_that_is_refused_is_caught() {
+    history_catches(Bug::UnarchivedTime, "listed time:");
+}
+
+#[test]
+fn lost_host_that_counts_as_uptime_is_caught() {
+    history_catches(Bug::UnrecordedHostLoss, "false uptime:");
+}
+
+#[test]
+fn lost_quorum_that_counts_as_uptime_is_caught() {
+    history_catches(Bug::UnrecordedQuorumLoss, "false uptime:");
+}
+
+#[test]
+fn sleep_that_counts_as_an_outage_is_caught() {
+    history_catches(Bug::SleepAsOutage, "false outage:");
+}
+
+#[test]
+fn outage_that_never_ends_is_caught() {
+    history_catches(Bug::EndlessOutage, "stale availability:");
+}
+
 fn history_catches(bug: Bug, violation: &str) {
     let history = format!(
         "--history={}/planted/{}.txt",

@@ -12,6 +12,8 @@ use hanse_api::services::snapshot::{SnapshotPhase, SnapshotTrigger};
 use hanse_api::services::snapshot_rules::{SnapshotSettings, blocker, written_version};
 use hanse_api::tenants::{Phase, VirtualClusterInstance};
 use hanse_base::backoff::Backoff;
+use hanse_base::fault_injection::Bug;
+use hanse_base::simulation::is_planted;
 use hanse_controller::{CachedObject, ObjectRef, uptime};
 use std::time::Duration;
 
@@ -257,7 +259,10 @@ impl<'a> History<'a> {
             .filter(|chain| problem.is_empty() && self.reaches_present(*chain));
         let last_time = healthy.and_then(|chain| chain.changes.until());
         let current = last_time.and_then(|time| intervals.iter().position(|interval| interval.contains(time)));
-        let since = current.map(|index| intervals.remove(index).from);
+        let mut since = current.map(|index| intervals.remove(index).from);
+        if is_planted(Bug::UnarchivedTime) {
+            since = since.map(|time| time.minus(Duration::from_secs(60)));
+        }
 
         if since.is_none() && intervals.is_empty() && problem.is_empty() {
             return None;

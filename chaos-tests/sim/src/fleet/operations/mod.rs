@@ -7,6 +7,7 @@
 mod faults;
 mod keys;
 mod moves;
+mod outages;
 mod pods;
 mod projects;
 mod releases;
@@ -114,7 +115,7 @@ pub(super) struct Action {
 
 impl Action {
     pub(super) fn named(name: &str) -> Option<Self> {
-        let mut all = [OPERATIONS, FAULTS, &[HEAL]].concat().into_iter();
+        let mut all = [OPERATIONS, EXCLUSIVE_OPERATIONS, FAULTS, &[HEAL]].concat().into_iter();
         all.find(|action| action.name == name)
     }
 
@@ -182,6 +183,13 @@ pub(super) const OPERATIONS: &[Action] = &actions! {
     standbys::revoke_standby: 1,
 };
 
+/// The operations that only the workloads which name them have. Adding one changes no other seed.
+pub(super) const EXCLUSIVE_OPERATIONS: &[Action] = &actions! {
+    tenants::enable_history: 1,
+    snapshots::restore_time: 4,
+    outages::measure_outage: 1,
+};
+
 /// The faults. Each lasts until [`HEAL`]. Most mixed seeds have the first three.
 pub(super) const FAULTS: &[Action] = &actions! {
     faults::isolate: 8,
@@ -214,7 +222,7 @@ pub(super) const FAULTS: &[Action] = &actions! {
 };
 
 /// The faults that need the installation to themselves, each with the seconds that it takes.
-const SCRIPTS: [(&str, u64); 2] = [("bounce_move", 14), ("strand_move", 31)];
+const SCRIPTS: [(&str, u64); 3] = [("bounce_move", 14), ("strand_move", 31), ("measure_outage", 50)];
 
 pub(super) const HEAL: Action = actions! { faults::heal: 1, }[0];
 

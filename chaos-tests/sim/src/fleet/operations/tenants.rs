@@ -17,10 +17,13 @@ const POOL: &str = "gpu";
 
 /// Returns the definition of a tenant cluster whose pool `name` has up to `nodes` machines.
 fn definition(name: &str, nodes: usize) -> Value {
+    json!({ "helmRelease": { "values": values(name, nodes).to_string() } })
+}
+
+/// Returns the `vcluster.yaml` of that definition.
+fn values(name: &str, nodes: usize) -> Value {
     let pool = json!({ "name": name, "limits": { "nodes": nodes }, "disruption": { "consolidateAfter": "2s" } });
-    let values =
-        json!({ "privateNodes": { "enabled": true, "autoNodes": [{ "provider": "cloud", "dynamic": [pool] }] } });
-    json!({ "helmRelease": { "values": values.to_string() } })
+    json!({ "privateNodes": { "enabled": true, "autoNodes": [{ "provider": "cloud", "dynamic": [pool] }] } })
 }
 
 pub(super) async fn create(step: Step) -> Result<()> {
@@ -109,6 +112,14 @@ pub(super) async fn force_update(step: Step) -> Result<()> {
 /// Replaces the pool, unless that would lose a machine. Unlike a lower limit, it releases those of the earlier one.
 pub(super) async fn rename_pool(step: Step) -> Result<()> {
     let template = definition(step.choose(&["other", POOL]), 3);
+    patch_tenant(step, json!({ "spec": { "template": template } })).await
+}
+
+/// Starts the history now. By default, it starts later than a run ends.
+pub(super) async fn enable_history(step: Step) -> Result<()> {
+    let mut values = values(POOL, 3);
+    values["snapshots"] = json!({ "auto": { "historyHours": 1 } });
+    let template = json!({ "helmRelease": { "values": values.to_string() } });
     patch_tenant(step, json!({ "spec": { "template": template } })).await
 }
 
