@@ -437,6 +437,50 @@ tests:
               runbook_url: docs/reference/alerts.md#hansetenantsfailed
   - interval: 1m
     input_series:
+      - series: 'hanse_tenants_by_availability{state="Down",instance="a"}'
+        values: 0+0x15 1+0x6
+      - series: 'hanse_tenants_by_availability{state="Asleep",instance="a"}'
+        values: 1+0x21
+      - series: 'hanse_tenants_by_availability{state="Down",instance="cut-off"}'
+        values: 1+0x21
+      - series: 'hanse_gateway_replica_age_seconds{instance="a"}'
+        values: 0+0x21
+      - series: 'hanse_gateway_replica_age_seconds{instance="cut-off"}'
+        values: 60+0x21
+    alert_rule_test:
+      - {alertname: HanseTenantsDown, eval_time: 15m, exp_alerts: []}
+      - {alertname: HanseTenantsDown, eval_time: 20m, exp_alerts: []}
+      - alertname: HanseTenantsDown
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: There have been tenant clusters with an outage for 5 minutes.
+              runbook_url: docs/reference/alerts.md#hansetenantsdown
+  - interval: 1m
+    input_series:
+      - series: 'hanse_tenants_by_availability{state="Unobserved",instance="a"}'
+        values: 0+0x15 1+0x6
+      - series: 'hanse_tenants_by_availability{state="Asleep",instance="a"}'
+        values: 1+0x21
+      - series: 'hanse_tenants_by_availability{state="Unobserved",instance="cut-off"}'
+        values: 1+0x21
+      - series: 'hanse_gateway_replica_age_seconds{instance="a"}'
+        values: 0+0x21
+      - series: 'hanse_gateway_replica_age_seconds{instance="cut-off"}'
+        values: 60+0x21
+    alert_rule_test:
+      - {alertname: HanseTenantsUnobserved, eval_time: 15m, exp_alerts: []}
+      - {alertname: HanseTenantsUnobserved, eval_time: 20m, exp_alerts: []}
+      - alertname: HanseTenantsUnobserved
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The availability of tenant clusters is not known.
+              runbook_url: docs/reference/alerts.md#hansetenantsunobserved
+  - interval: 1m
+    input_series:
       - series: 'hanse_tenants{phase="Pending",instance="a"}'
         values: 0+0x40 1+0x31
       - series: 'hanse_tenants{phase="Pending",instance="cut-off"}'
@@ -670,6 +714,20 @@ tests:
             exp_annotations:
               summary: Scheduled snapshots to the bucket of a project fail.
               runbook_url: docs/reference/alerts.md#hanseprojectsnapshotschedulefailing
+  - interval: 1m
+    input_series:
+      - series: 'hanse_histories_failing{instance="a"}'
+        values: 0+0x25 1+0x16
+    alert_rule_test:
+      - {alertname: HanseHistoryNotArchived, eval_time: 25m, exp_alerts: []}
+      - {alertname: HanseHistoryNotArchived, eval_time: 40m, exp_alerts: []}
+      - alertname: HanseHistoryNotArchived
+        eval_time: 41m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The changes of tenant clusters have not been archived for 15 minutes.
+              runbook_url: docs/reference/alerts.md#hansehistorynotarchived
   - interval: 1m
     input_series:
       - series: 'hanse_orphaned_tenants{instance="a"}'

@@ -224,6 +224,24 @@ groups:
         annotations:
           summary: "Tenant clusters are in the phase Failed."
           runbook_url: docs/reference/alerts.md#hansetenantsfailed
+      - alert: HanseTenantsDown
+        expr: >-
+          max(hanse_tenants_by_availability{state="Down"}
+          and on (instance) hanse_gateway_replica_age_seconds < 15) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "There have been tenant clusters with an outage for 5 minutes."
+          runbook_url: docs/reference/alerts.md#hansetenantsdown
+      - alert: HanseTenantsUnobserved
+        expr: >-
+          max(hanse_tenants_by_availability{state="Unobserved"}
+          and on (instance) hanse_gateway_replica_age_seconds < 15) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The availability of tenant clusters is not known."
+          runbook_url: docs/reference/alerts.md#hansetenantsunobserved
       - alert: HanseTenantsPending
         expr: max(hanse_tenants{phase="Pending"} and on (instance) hanse_gateway_replica_age_seconds < 15) > 0
         for: 30m
@@ -331,6 +349,13 @@ groups:
         annotations:
           summary: "Scheduled snapshots to the bucket of a project fail."
           runbook_url: docs/reference/alerts.md#hanseprojectsnapshotschedulefailing
+      - alert: HanseHistoryNotArchived
+        expr: max(hanse_histories_failing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The changes of tenant clusters have not been archived for 15 minutes."
+          runbook_url: docs/reference/alerts.md#hansehistorynotarchived
       - alert: HanseTenantDataOrphaned
         expr: max(hanse_orphaned_tenants) > 0
         for: 5m
