@@ -96,6 +96,24 @@ test('an offline host names the tenant clusters that wait for it or have left it
   expect(problems({ tenants })).toMatchObject([{ ...want, to: '/tenants?cluster=eu' }]);
 });
 
+test('a member sees a failover while it lasts, and for an hour afterwards', () => {
+  const moved = (phase: string, times: object) =>
+    tenant({ phase, ...unmet('Ready'), placement: { history: [{ from: 'eu', reason: 'Failover', ...times }] } });
+  const starting = moved('Pending', { movedAt: RECENT });
+  const ready = moved('Ready', { movedAt: RECENT, readyAt: RECENT });
+
+  expect(problems({ tenants: [starting, ready] })).toMatchObject([
+    { tone: 'danger', title: 'A failover from connected cluster eu is in progress', affected: [starting, ready] },
+  ]);
+  expect(problems({ tenants: [ready] })).toMatchObject([
+    { tone: 'info', title: 'A failover from connected cluster eu is complete' },
+  ]);
+  expect(titles({ tenants: [moved('Ready', { movedAt: OLD, readyAt: OLD })] })).toEqual([]);
+  expect(titles({ tenants: [starting], clusters: [{ metadata: { name: 'eu' } }] })).toEqual([
+    'Connected cluster eu is offline',
+  ]);
+});
+
 test('missing data is one problem with its command', () => {
   const waiting = tenant({ store: { group: 'local', restoreCommand: 'hanse backup restore' }, ...unmet('Ready', OLD) });
   const faults: Fault[] = [{ kind: 'GroupNeedsRestore', name: 'local', text: 'It needs a restore.' }];

@@ -14,7 +14,7 @@ import {
 import type { Finding } from '../operations/diagnostics';
 import type { Fault } from '../regions/health';
 import type { Problem as WorkloadProblem } from '../workloads/census';
-import { hostProblems, storeProblems } from './causes';
+import { failoverProblems, hostProblems, storeProblems } from './causes';
 import type { Problem } from './problem';
 
 /** A tenant cluster that has been starting or terminating for this long is probably stuck. */
@@ -145,11 +145,13 @@ export function findProblems(fleet: Fleet, now: number): Problem[] {
   // A tenant cluster that waits for a part of the installation is named under that part, and not again.
   const affected = new Set([...ofStores, ...ofHosts].flatMap((cause) => cause.affected ?? []));
   const unexplained = tenants.filter((tenant) => !affected.has(tenant) || tenantState(tenant) !== 'Pending');
+  const unnamed = tenants.filter((tenant) => !affected.has(tenant));
 
   const unhealthy = withSearch('/tenants', { status: 'Failed,Pending,Terminating' });
   const problems: Problem[] = [
     ...capped(ofStores, 'more failure', faults.length > 0 ? '/regions' : unhealthy),
     ...capped(ofHosts, 'more connected cluster', clusters.length > 0 ? '/clusters' : unhealthy),
+    ...capped(failoverProblems(unnamed, now), 'more failover', '/failover'),
     ...capped(
       unexplained.map((tenant) => tenantProblem(tenant, now)),
       'more tenant cluster',

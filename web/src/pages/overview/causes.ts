@@ -10,6 +10,9 @@ import { findCondition, hostOf, tenantState } from '@/lib/tenant';
 import type { Fault } from '../regions/health';
 import type { Problem } from './problem';
 
+/** Time for which a failover is listed. */
+const RECENT_FAILOVER_MS = 60 * 60_000;
+
 const code = (...words: string[]) => `\`${command('hanse', ...words)}\``;
 const inRegion = (tenants: readonly Tenant[], name: string) =>
   tenants.filter(({ status }) => status?.store?.region === name);
@@ -93,12 +96,15 @@ export function storeProblems(faults: readonly Fault[], tenants: readonly Tenant
   return [...others.map((fault) => faultProblem(fault, tenants)), ...cutOffProblems(elsewhere), ...restores];
 }
 
+/** Returns the latest move of a tenant cluster, if that was a failover. */
+function latestFailover({ status }: Tenant) {
+  const latest = status?.placement?.history?.at(-1);
+  return latest?.reason === 'Failover' ? latest : undefined;
+}
+
 /** Returns the tenant clusters that are on a connected cluster, or whose latest move was a failover from it. */
 function tenantsOfHost(tenants: readonly Tenant[], name: string): Tenant[] {
-  return tenants.filter((tenant) => {
-    const latest = tenant.status?.placement?.history?.at(-1);
-    return hostOf(tenant) === name || (latest?.reason === 'Failover' && latest.from === name);
-  });
+  return tenants.filter((tenant) => hostOf(tenant) === name || latestFailover(tenant)?.from === name);
 }
 
 function clusterProblem({ metadata: { name }, status }: Cluster, tenants: readonly Tenant[]): Problem {
@@ -135,4 +141,36 @@ export function hostProblems(clusters: readonly Cluster[], tenants: readonly Ten
       since: findCondition(tenant, 'Ready')?.lastTransitionTime,
     })),
   ];
+}
+
+function failoverProblem(host: string, affected: readonly Tenant[]): Problem {
+  const times = affected.map((tenant) => latestFailover(tenant)?.movedAt ?? '');
+  const problem = { affected, to: '/failover', since: times.toSorted().at(-1) };
+  const subject = `A failover from connected cluster ${host}`;
+
+  const isUnderWay = affected.some((tenant) => tenantState(tenant) === 'Pending' && !latestFailover(tenant)?.readyAt);
+  if (!isUnderWay) return { ...problem, tone: 'info', title: `${subject} is complete` };
+
+  return {
+    ...problem,
+    tone: 'danger',
+    title: `${subject} is in progress`,
+    next: 'Wait. If a tenant cluster is not ready within minutes, open it and read its conditions.',
+  };
+}
+
+/**
+ * Returns the recent failovers, by the host that was left. Once its tenant clusters are assigned to other hosts, this
+ * is all that a member can see of its loss. `now` is in milliseconds since the epoch.
+ */
+export function failoverProblems(tenants: readonly Tenant[], now: number): Problem[] {
+  const recent = tenants.filter(
+    (tenant) => now - Date.parse(latestFailover(tenant)?.movedAt ?? '') < RECENT_FAILOVER_MS,
+  );
+  const hosts = new Set(recent.map((tenant) => latestFailover(tenant)?.from ?? ''));
+
+  return [...hosts].map((host) => {
+    const affected = recent.filter((tenant) => latestFailover(tenant)?.from === host);
+    return failoverProblem(host, affected);
+  });
 }
