@@ -24,7 +24,14 @@ test('a gateway that is silent, or was restarted within the charts, is named', (
     { name: 'ap-1' },
   ];
   expect(gapsOf({ gateways, series: [{ time: '2027-01-01T10:00:00Z' } as Minute] })).toEqual([
-    expect.stringMatching(/^Server us-1 has counted since/),
     'Server ap-1 does not respond, so its requests are missing.',
+    expect.stringMatching(/^Counting began at \S+ on us-1\.$/),
+  ]);
+});
+
+test('gateways that started together share one sentence', () => {
+  const gateways = ['eu-1', 'us-1'].map((name) => ({ name, countingSince: '2027-01-01T10:30:00Z' }));
+  expect(gapsOf({ gateways, series: [{ time: '2027-01-01T10:00:00Z' } as Minute] })).toEqual([
+    expect.stringMatching(/^Counting began at \S+ on all servers\.$/),
   ]);
 });

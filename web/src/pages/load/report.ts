@@ -106,11 +106,19 @@ export function describeUse(workload: Workload, resource: 'cpu' | 'memory', form
   return `${format(used)} used${part}, ${request}`;
 }
 
-/** Returns a sentence for each gateway whose requests the report lacks, wholly or in part. */
+/** Returns sentences about the requests that a report lacks, because a gateway is silent or has started recently. */
 export function gapsOf({ gateways, series }: Pick<Report, 'gateways' | 'series'>): string[] {
+  const silent = gateways.filter(({ countingSince }) => !countingSince);
+  const gaps = silent.map(({ name }) => `Server ${name} does not respond, so its requests are missing.`);
+
   const start = Date.parse(series[0]?.time ?? '');
-  return gateways.flatMap(({ name, countingSince }) => {
-    if (!countingSince) return `Server ${name} does not respond, so its requests are missing.`;
-    return Date.parse(countingSince) > start ? `Server ${name} has counted since ${formatMinute(countingSince)}.` : [];
-  });
+  const late = gateways.flatMap(({ name, countingSince = '' }) =>
+    Date.parse(countingSince) > start ? { name, minute: formatMinute(countingSince) } : [],
+  );
+  for (const minute of new Set(late.map((gateway) => gateway.minute))) {
+    const names = late.filter((gateway) => gateway.minute === minute).map(({ name }) => name);
+    const subject = names.length === gateways.length ? 'all servers' : names.join(', ');
+    gaps.push(`Counting began at ${minute} on ${subject}.`);
+  }
+  return gaps;
 }
