@@ -34,6 +34,10 @@ test.each<[AuditEvent['status'], string]>([
   [{ verb: 'patch', responseStatus: { code: 409 } }, 'ann failed to change tenant cluster dev in shop'],
   [{ verb: 'patch', annotations: { 'hanse.dev/action': 'sleep' } }, 'ann put to sleep tenant cluster dev in shop'],
   [exec, 'ann ran a command in pod web in shop/dev'],
+  [
+    { objectRef: { resource: 'virtualclusterinstances', subresource: 'namespacerestore', name: 'dev' } },
+    'ann restored a namespace of tenant cluster dev',
+  ],
   [{ objectRef: { resource: 'projects', name: 'shop' } }, 'ann created project shop'],
   [{ objectRef: { resource: 'nodeproviders', name: 'a' } }, 'ann created node provider a'],
   [{ objectRef: { resource: 'ingresses', name: 'a' } }, 'ann created ingress a'],

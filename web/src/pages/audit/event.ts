@@ -186,6 +186,7 @@ const SUBRESOURCES = new Map<string, Phrase>([
   ['log', ['read the log of', 'read the log of']],
   ['move', ['moved', 'move']],
   ['restore', ['restored', 'restore']],
+  ['namespacerestore', ['restored a namespace of', 'restore a namespace of']],
   ['eviction', ['evicted', 'evict']],
   ['forcedeletion', ['forced the deletion of', 'force the deletion of']],
   ['unblock', ['unblocked', 'unblock']],
