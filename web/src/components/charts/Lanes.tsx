@@ -29,13 +29,15 @@ interface LanesProps {
 }
 
 const TICKS = [0, 0.25, 0.5, 0.75];
-const DAY_MS = 86_400_000;
+const HOUR_MS = 3_600_000;
+const DAY_MS = 24 * HOUR_MS;
 
 /** Spans of time as bars, in lanes that share an axis. */
 export function Lanes({ label, lanes, from, to, cursor, onPick }: LanesProps) {
   const format = new Intl.DateTimeFormat(undefined, {
     dateStyle: to - from > DAY_MS ? 'short' : undefined,
-    timeStyle: 'short',
+    // The ticks are not at whole minutes, which shows on a short axis.
+    timeStyle: to - from < HOUR_MS ? 'medium' : 'short',
   });
 
   const pick = ({ currentTarget, clientX }: MouseEvent) => {

@@ -38,7 +38,7 @@ export interface Report {
 
 /** Longest time that the bar covers. */
 const BAR_MS = 30 * 86_400_000;
-/** Shortest time that the bar covers. Its axis names minutes. */
+/** Shortest time that the bar covers. */
 const MIN_BAR_MS = 5 * 60_000;
 
 /** Formats seconds with two units: `14.2 s`, `8 min 5 s`, `3 h 20 min`. */
