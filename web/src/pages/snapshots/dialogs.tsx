@@ -128,7 +128,7 @@ export function CloneDialog({ tenant, source, onClose }: DialogProps) {
     >
       <Text>
         The new tenant cluster starts with the objects as they were <SourceText source={source} />. Its workloads run
-        too, with the same Secrets. The original does not change.
+        too, with the same Secrets and empty volumes. The original does not change.
       </Text>
       <TextInput
         label="Name of the clone"
