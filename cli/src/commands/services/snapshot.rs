@@ -18,7 +18,7 @@ use hanse_api::name::check_label;
 use hanse_api::services::Snapshot;
 use hanse_api::services::history::HistoryStatus;
 use hanse_api::services::snapshot::{CONDITION_SCHEDULED_SNAPSHOTS, SnapshotPhase, SnapshotSpec};
-use hanse_api::services::snapshot_rules::name_prefix;
+use hanse_api::services::snapshot_rules::{name_prefix, unsupported_reason};
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::{Conditions as _, Timestamp};
@@ -270,9 +270,21 @@ fn schedule_notes(tenant: &VirtualClusterInstance) -> Vec<String> {
     let next = state.and_then(|state| Some(format!("schedule {}: next at {}", state.schedule, state.next_time?)));
     let failure = tenant.status.conditions.unmet(CONDITION_SCHEDULED_SNAPSHOTS);
     let failure = failure.map(|condition| format!("the schedule is failing: {}", condition.message));
-    let history = tenant.status.history.as_deref();
-    let history = history.map(|history| format!("history: {}", describe_history(history)));
-    next.into_iter().chain(failure).chain(history).collect()
+    next.into_iter().chain(failure).chain([history_note(tenant)]).collect()
+}
+
+/// Returns the times that `--at` accepts, or why there are none.
+fn history_note(tenant: &VirtualClusterInstance) -> String {
+    if let Some(history) = tenant.status.history.as_deref() {
+        return format!("history: {}", describe_history(history));
+    }
+
+    match unsupported_reason(tenant) {
+        Some(reason) => format!("history: none, because {reason}"),
+        None => "history: none. By default, it begins when the tenant cluster is 15 minutes old and awake; to begin \
+                 sooner, set snapshots.auto.historyHours in its vcluster.yaml"
+            .to_owned(),
+    }
 }
 
 /// Describes the times that `--at` accepts, newest first.
@@ -424,6 +436,12 @@ mod tests {
 
         snapshot.status.deletion_error = "cannot delete its file: access denied".to_owned();
         assert!(deletion_progress(Some(&snapshot)).is_err());
+    }
+
+    #[test]
+    fn missing_history_is_explained() {
+        let notes = schedule_notes(&VirtualClusterInstance::default());
+        assert!(notes.concat().contains("set snapshots.auto.historyHours"), "{notes:?}");
     }
 
     #[test]
