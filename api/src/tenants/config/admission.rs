@@ -89,6 +89,15 @@ pub fn findings(vci: &VirtualClusterInstance) -> Vec<Finding> {
         };
         finding.message = format!("{verb} only on a connected cluster with the helm runtime");
     }
+
+    // Without private nodes, it will be a vCluster wherever that is possible.
+    if config.private_nodes.is_none() {
+        for finding in &config.helm.unavailable {
+            let finding = finding.below(definition_path(vci));
+            findings.retain(|other| other.field != finding.field);
+            findings.push(finding);
+        }
+    }
     findings
 }
 

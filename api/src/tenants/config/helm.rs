@@ -5,6 +5,7 @@
 
 #[cfg(test)]
 mod tests;
+mod unavailable;
 
 use super::helm_policy::privileged;
 use super::reader::{Reader, field, printable};
@@ -49,6 +50,8 @@ pub struct HelmSettings {
     values: Map<String, Value>,
     is_too_large: bool,
     unsupported: Vec<Finding>,
+    /// The settings that the open-source vCluster does not have.
+    pub(super) unavailable: Vec<Finding>,
 }
 
 impl HelmSettings {
@@ -62,6 +65,8 @@ impl HelmSettings {
         for path in WITHHELD {
             unsupported::report(&mut withheld, path, &rest.take(path).unwrap_or_default());
         }
+
+        let unavailable = unavailable::take(&mut rest);
 
         let settings = &config.control_plane;
         let has_scheduler = rest.peek("controlPlane.distro.k8s.scheduler.enabled").as_bool() == Some(true);
@@ -105,6 +110,7 @@ impl HelmSettings {
             },
             is_too_large,
             unsupported,
+            unavailable,
         }
     }
 
@@ -342,6 +348,8 @@ fn set_default(values: &mut Map<String, Value>, path: &str, value: Value) {
 /// Returns the fields of the definition of `vci` that have no effect under the `helm` runtime.
 pub(super) fn unsupported_fields(vci: &VirtualClusterInstance, config: &TenantConfig) -> Vec<Finding> {
     let mut findings = config.helm.unsupported.clone();
+    findings.extend_from_slice(&config.helm.unavailable);
+
     let section = config.helm.values.get("controlPlane");
     let mut values = Reader::new(Value::Null);
     if !vci.status.has_state_in_cluster() {

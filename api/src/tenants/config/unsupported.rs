@@ -184,6 +184,13 @@ pub(super) fn report_remaining(values: &mut Reader) {
     report(values, "", &remaining);
 }
 
+/// Returns what would be reported if `value`, the setting at `path`, had no effect.
+pub(super) fn findings_of(path: &str, value: &Value) -> Vec<Finding> {
+    let mut values = Reader::new(Value::Null);
+    report(&mut values, path, value);
+    values.unsupported
+}
+
 /// Records that `value`, the setting at `path`, has no effect. A list counts as one setting, and so does a section for
 /// which there is one explanation.
 pub(super) fn report(values: &mut Reader, path: &str, value: &Value) {

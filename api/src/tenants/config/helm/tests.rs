@@ -133,3 +133,41 @@ fn users_choose_only_newer_releases_from_the_agents_source() {
         assert_eq!(resolved(&vci).is_ok(), is_allowed, "{pinned} {requested}");
     }
 }
+
+#[test]
+fn what_the_open_source_vcluster_lacks_is_reported_and_never_reaches_the_chart() {
+    use Impact::{Harmless, Lost};
+    let patches = json!([{ "path": "a" }]);
+    let enabled = json!({ "enabled": true });
+    for (path, value, expected) in [
+        ("controlPlane.coredns.embedded", json!(true), Some(Harmless)),
+        ("controlPlane.coredns.embedded", json!(false), None),
+        ("controlPlane.distro.k3s", enabled.clone(), Some(Lost)),
+        ("integrations.istio", enabled.clone(), Some(Lost)),
+        ("networking.resolveDNS", json!([{ "hostname": "a" }]), Some(Lost)),
+        (
+            "sync.fromHost.customResources",
+            json!({ "a.b.io": enabled }),
+            Some(Lost),
+        ),
+        ("sync.toHost.customResources", json!({}), None),
+        ("sync.toHost.gatewayApi.httpRoutes.patches", patches.clone(), Some(Lost)),
+        ("sync.toHost.namespaces", enabled.clone(), Some(Lost)),
+        ("sync.toHost.pods.hybridScheduling", enabled, Some(Lost)),
+        ("sync.toHost.services.patches", patches, Some(Lost)),
+        ("sync.toHost.volumeSnapshots", json!({ "enabled": false }), None),
+    ] {
+        let values = path.rsplit('.').fold(value, |inner, key| json!({ key: inner }));
+        let mut vci = inline(&json!({ "values": values.to_string() }));
+        assert_eq!(resolved(&vci), resolved(&inline(&json!({}))), "{path}");
+
+        let impact = |vci: &VirtualClusterInstance| {
+            let mut findings = super::super::admission::findings(vci).into_iter();
+            let finding = findings.find(|finding| finding.field.ends_with(&format!("[{path}]")));
+            finding.map(|finding| finding.impact)
+        };
+        assert_eq!(impact(&vci), expected, "{path}");
+        vci.status.helm = None;
+        assert_eq!(impact(&vci), expected, "{path} before placement");
+    }
+}
