@@ -1,6 +1,7 @@
 //! The `[helm]` section, which makes the agent run tenants as vClusters in its connected cluster.
 
 use hanse_api::name::check_subdomain;
+use hanse_api::tenants::config::helm::{DEFAULT_CHART_VERSION, DEFAULT_KUBERNETES_VERSION};
 use hanse_api::tenants::kubernetes_version::{MAX_VERSIONS, Version};
 use hanse_base::config::ConfigErrors;
 use schemars::JsonSchema;
@@ -35,8 +36,8 @@ impl Default for HelmConfig {
         Self {
             chart_repository: "https://charts.loft.sh".into(),
             chart_name: "vcluster".into(),
-            chart_version: "0.36.1".into(),
-            kubernetes_versions: vec!["1.36.0".into()],
+            chart_version: DEFAULT_CHART_VERSION.into(),
+            kubernetes_versions: vec![DEFAULT_KUBERNETES_VERSION.into()],
             values_file: None,
             ready_timeout_seconds: 300,
         }

@@ -23,7 +23,7 @@ pub enum Impact {
     Lost,
     /// vCluster does not have the field either, so it is probably misspelled.
     Unknown,
-    /// The field is invalid, or it would be unsafe to ignore it.
+    /// The field is invalid, it would be unsafe to ignore it, or the tenant cluster cannot start with it.
     Rejected,
 }
 

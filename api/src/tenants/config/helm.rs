@@ -22,6 +22,14 @@ use serde_json::{Map, Value};
 
 /// Maximum size in bytes, as JSON, of the values that only the chart interprets. They are part of the host's intent.
 pub const MAX_CHART_VALUES_BYTES: usize = 16 << 10;
+/// Version of the chart that an agent installs unless it is configured otherwise.
+pub const DEFAULT_CHART_VERSION: &str = "0.36.1";
+/// The Kubernetes version of vClusters that an agent offers unless it is configured otherwise.
+pub const DEFAULT_KUBERNETES_VERSION: &str = "1.36.0";
+/// The oldest chart whose schema has the values that the agent adds, such as `policies.networkPolicy.workload`.
+const OLDEST_CHART: [u32; 3] = [0, 31, 0];
+/// The first chart that may have settings that Hanse does not know.
+const FIRST_UNKNOWN_CHART: [u32; 3] = [0, 37, 0];
 /// Maximum length of a chart's version in bytes.
 const MAX_VERSION_BYTES: usize = 64;
 /// Maximum length of a repository's URL in bytes.
@@ -98,12 +106,15 @@ impl HelmSettings {
                 );
             }
         }
+
+        let chart = read_chart(&definition.helm_release.chart);
+        own.extend(installation_failures(&chart, &rest.remaining));
         let unsupported = unsupported::most_serious([own, withheld.unsupported, values.unsupported.clone()].concat());
 
         remove_empty_sections(&mut rest.remaining);
         let is_too_large = rest.remaining.to_string().len() > MAX_CHART_VALUES_BYTES;
         Self {
-            chart: read_chart(&definition.helm_release.chart),
+            chart,
             values: match rest.remaining {
                 Value::Object(values) if !is_too_large => values,
                 _ => Map::new(),
@@ -187,6 +198,36 @@ fn read_chart(chart: &HelmChart) -> ChartRef {
         name: text(&chart.name, "vcluster"),
         version: chart.version.trim_start_matches('v').to_owned(),
     }
+}
+
+/// Returns the fields for which the public chart would refuse to be installed. Admission only warns of them, because
+/// the agent may have another source of charts.
+fn installation_failures(chart: &ChartRef, values: &Value) -> Vec<Finding> {
+    let version = parse_chart_version(&chart.version);
+    let is_public = chart.repo.is_empty() && chart.name.is_empty();
+    if !is_public || version.is_some_and(|version| version >= FIRST_UNKNOWN_CHART) {
+        return Vec::new();
+    }
+
+    let mut findings = unsupported::findings_of("", values);
+    findings.retain(|finding| finding.impact == Impact::Unknown);
+    for finding in &mut findings {
+        let (_, remedy) = finding.message.split_once("; ").unwrap_or_default();
+        let reason = format!(
+            "is unknown, so the chart cannot be installed; {remedy} (values from before vCluster 0.20 need `vcluster \
+             convert config`)"
+        );
+        *finding = Finding::new(&finding.field, Impact::Rejected, &reason);
+    }
+
+    if version.is_some_and(|version| version < OLDEST_CHART) {
+        let [major, minor, _] = OLDEST_CHART;
+        let reason = format!(
+            "is older than {major}.{minor}, so the chart cannot be installed; set it to {DEFAULT_CHART_VERSION}"
+        );
+        findings.push(Finding::new(CHART_VERSION, Impact::Rejected, &reason));
+    }
+    findings
 }
 
 fn remove_empty_sections(value: &mut Value) {

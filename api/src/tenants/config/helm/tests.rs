@@ -171,3 +171,21 @@ fn what_the_open_source_vcluster_lacks_is_reported_and_never_reaches_the_chart()
         assert_eq!(impact(&vci), expected, "{path} before placement");
     }
 }
+
+#[test]
+fn template_that_the_public_chart_would_refuse_is_reported() {
+    let old_values = "isolation: {enabled: true}";
+    for (chart, values, expected) in [
+        (json!({}), old_values, Some("helmRelease.values[isolation]")),
+        (json!({ "version": "0.37.0" }), old_values, None),
+        (json!({ "repo": "oci://example.com/charts" }), old_values, None),
+        (json!({ "version": "v0.30.4" }), "", Some(CHART_VERSION)),
+        (json!({ "version": "0.31.0" }), "logging: {encoding: json}", None),
+    ] {
+        let vci = templated(&json!({ "chart": chart, "values": values }));
+        let finding = TenantConfig::of(&vci).unsupported_fields(&vci).pop();
+        let actual = finding.map(|finding| (finding.field, finding.impact));
+        let expected = expected.map(|path| (format!("status.virtualCluster.{path}"), Impact::Rejected));
+        assert_eq!(actual, expected, "{chart}");
+    }
+}
