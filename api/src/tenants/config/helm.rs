@@ -147,7 +147,8 @@ impl HelmSettings {
     }
 
     /// Returns the errors of the chart's source and of the values, relative to the definition.
-    fn errors(&self, is_template: bool) -> Vec<Cause> {
+    fn errors(&self, vci: &VirtualClusterInstance) -> Vec<Cause> {
+        let is_template = template_name(vci).is_some();
         let mut errors = Vec::new();
         if self.is_too_large {
             let message = format!(
@@ -183,7 +184,12 @@ impl HelmSettings {
         }
 
         if !is_template {
-            let settings = privileged(&self.values).into_iter().take(MAX_FINDINGS);
+            let mut settings = privileged(&self.values);
+            // With the tenant store, the chart does not receive this section.
+            if !vci.status.has_state_in_cluster() {
+                settings.retain(|setting| !setting.keys.starts_with(&["controlPlane", "backingStore"]));
+            }
+            let settings = settings.into_iter().take(MAX_FINDINGS);
             errors.extend(settings.map(|setting| forbidden(&field(&setting.keys.join(".")), &setting.reason())));
         }
         errors
@@ -319,7 +325,7 @@ pub fn resolve(
     default_version: &str,
 ) -> Result<HelmConfig, Vec<Cause>> {
     let settings = &config.helm;
-    let mut errors = [config.errors.clone(), settings.errors(template_name(vci).is_some())].concat();
+    let mut errors = [config.errors.clone(), settings.errors(vci)].concat();
     for error in &mut errors {
         error.field = format!("{}.{}", definition_path(vci), error.field);
     }

@@ -44,7 +44,6 @@ fn only_a_template_may_set_values_that_affect_the_host() {
         ("controlPlane.distro.k8s.image.registry", json!("evil")),
         ("controlPlane.distro.k8s.scheduler.enabled", json!(true)),
         ("controlPlane.advanced.workloadServiceAccount.name", json!("vc-a")),
-        ("controlPlane.backingStore.database.embedded.enabled", json!(true)),
         ("controlPlane.ingress.spec.tls", json!(["{{ lookup }}"])),
         ("controlPlane.coredns.enabled.nested", json!(true)),
         ("experimental.deploy.host.manifestsTemplate", json!("{{ lookup }}")),
@@ -188,4 +187,17 @@ fn template_that_the_public_chart_would_refuse_is_reported() {
         let expected = expected.map(|path| (format!("status.virtualCluster.{path}"), Impact::Rejected));
         assert_eq!(actual, expected, "{chart}");
     }
+}
+
+#[test]
+fn inline_backing_store_is_harmless_unless_the_chart_would_receive_it() {
+    let mut vci = inline(&json!({ "values": "controlPlane: {backingStore: {etcd: {embedded: {enabled: true}}}}" }));
+    assert!(json!(resolved(&vci).unwrap().values)["controlPlane"]["backingStore"].is_null());
+    assert_eq!(
+        TenantConfig::of(&vci).unsupported_fields(&vci)[0].impact,
+        Impact::Harmless
+    );
+
+    vci.status.helm.as_mut().unwrap().backing_store = crate::fleet::intent::BackingStore::Cluster;
+    resolved(&vci).unwrap_err();
 }
