@@ -45,8 +45,13 @@ const ALLOWED: &[(&str, Rule)] = &[
         "policies.networkPolicy.workload.publicEgress.enabled",
         Rule::Only(false),
     ),
+    // To turn these on, the syncer needs a ClusterRole.
+    ("sync.fromHost.ingressClasses.enabled", Rule::Only(false)),
+    ("sync.fromHost.nodes.enabled", Rule::Only(false)),
+    ("sync.fromHost.storageClasses.enabled", Rule::Only(false)),
     ("sync.toHost.configMaps.all", Rule::Boolean),
-    ("sync.toHost.ingresses.enabled", Rule::Only(false)),
+    // The host's admission policy limits the domains and annotations of Ingresses, as it does for a space.
+    ("sync.toHost.ingresses.enabled", Rule::Boolean),
     ("sync.toHost.persistentVolumeClaims.enabled", Rule::Only(false)),
     ("sync.toHost.pods.useSecretsForSATokens", Rule::Only(true)),
     ("telemetry.enabled", Rule::Only(false)),

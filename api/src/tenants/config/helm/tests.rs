@@ -55,7 +55,9 @@ fn only_a_template_may_set_values_that_affect_the_host() {
         ("policies", Value::Null),
         ("policies.networkPolicy.enabled", json!(false)),
         ("policies.networkPolicy.enabled", json!("")),
+        ("sync.fromHost.nodes.enabled", json!(true)),
         ("sync.fromHost.secrets.enabled", json!(true)),
+        ("sync.fromHost.storageClasses.enabled", json!(true)),
         ("sync.toHost.ingresses.enabled", json!("false")),
         ("sync.toHost.networkPolicies.enabled", json!(true)),
         ("sync.toHost.persistentVolumes.enabled", json!(true)),
@@ -200,4 +202,11 @@ fn inline_backing_store_is_harmless_unless_the_chart_would_receive_it() {
 
     vci.status.helm.as_mut().unwrap().backing_store = crate::fleet::intent::BackingStore::Cluster;
     resolved(&vci).unwrap_err();
+}
+
+#[test]
+fn user_may_sync_ingresses() {
+    let values = "sync: {toHost: {ingresses: {enabled: true}}, fromHost: {nodes: {enabled: false}}}";
+    let config = resolved(&inline(&json!({ "values": values }))).unwrap();
+    assert_eq!(config.values["sync"]["toHost"]["ingresses"]["enabled"], true);
 }
