@@ -135,6 +135,21 @@ fn is_label_text(text: &str) -> bool {
 /// Prefix of project namespaces.
 pub const PROJECT_NAMESPACE_PREFIX: &str = "p-";
 
+/// Maximum length of a project's name, so that its namespace is a DNS label.
+pub const PROJECT_NAME_MAX: usize = LABEL_MAX - PROJECT_NAMESPACE_PREFIX.len();
+
+/// Checks that `name` can be that of a project.
+///
+/// # Errors
+///
+/// Returns the reason if it is not a DNS label of at most [`PROJECT_NAME_MAX`] bytes.
+pub fn check_project_name(name: &str) -> Result<(), NameError> {
+    if name.len() > PROJECT_NAME_MAX {
+        return Err(NameError::TooLong(PROJECT_NAME_MAX));
+    }
+    check_label(name)
+}
+
 /// Returns the namespace of `project`.
 pub fn project_namespace(project: &str) -> String {
     format!("{PROJECT_NAMESPACE_PREFIX}{project}")
@@ -201,6 +216,16 @@ mod tests {
             assert!(label_value_errors(bad)[0].starts_with("a valid label must be"), "{bad}");
         }
         assert_eq!(label_value_errors(&"x".repeat(64)), ["must be no more than 63 bytes"]);
+    }
+
+    #[test]
+    fn error_names_the_real_limit_of_a_project_name() {
+        let longest = "x".repeat(61);
+        assert_eq!(check_project_name(&longest), Ok(()));
+        assert_eq!(check_label(&project_namespace(&longest)), Ok(()));
+        for length in [62, 64] {
+            assert_eq!(check_project_name(&"x".repeat(length)), Err(NameError::TooLong(61)));
+        }
     }
 
     #[test]

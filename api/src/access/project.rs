@@ -287,11 +287,10 @@ impl<'a> From<&'a ProjectSpec> for ProjectAccess<'a> {
     }
 }
 
-/// Validates a project and returns all errors. The namespace `p-<name>` must be a DNS label, so the name has at most 61
-/// characters.
+/// Validates a project and returns all errors.
 pub fn validate(project: &Project) -> Vec<Cause> {
     let mut errors = validate_regions("spec.residency.regions", &project.spec.residency.regions, &[]);
-    if let Err(reason) = name::check_label(&name::project_namespace(&project.metadata.name)) {
+    if let Err(reason) = name::check_project_name(&project.metadata.name) {
         errors.push(Cause::invalid(
             "metadata.name",
             format!("Invalid value: {:?}: {reason}", project.metadata.name),

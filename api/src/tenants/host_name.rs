@@ -36,7 +36,11 @@ pub struct TenantDomain(String);
 
 /// Error for a text that is not a [`TenantDomain`].
 #[derive(Debug, thiserror::Error)]
-#[error("must be a lower-case DNS name with an optional port, such as tenants.example.com or example.net:8443")]
+#[error(
+    "must be a lower-case DNS name of at most {max} bytes with an optional port, such as tenants.example.com or \
+     example.net:8443",
+    max = MAX_DOMAIN_BYTES
+)]
 pub struct InvalidDomain;
 
 impl TryFrom<String> for TenantDomain {

@@ -1,6 +1,7 @@
 //! Validation of node providers.
 
 use crate::duration::parse_duration;
+use crate::name::LABEL_MAX;
 use crate::nodes::findings::{Findings, entry};
 use crate::nodes::provider::{
     GitSource, KubeVirtProvider, NodeProviderSpec, ProviderClusterRef, ProviderNodeType, SimulatedProvider,
@@ -135,9 +136,14 @@ fn check_type_name(findings: &mut Findings, field: &str, provider: &str, name: &
     if name.is_empty() {
         return findings.required(field, "name the node type");
     }
+
+    // Nodes get the name of the NodeType, PROVIDER.NAME, as a label.
+    let max = LABEL_MAX.saturating_sub(provider.len() + 1);
+    if name.len() > max {
+        let problem = format!("must be no more than {max} bytes with this provider's name; shorten either");
+        return findings.invalid(field, name, &problem);
+    }
     findings.reference(field, name);
-    // Nodes get the name of the NodeType as a label.
-    findings.label_value(field, &format!("{provider}.{name}"));
 }
 
 fn check_type(findings: &mut Findings, field: &str, kind: &str, declared: &ProviderNodeType) {

@@ -145,3 +145,14 @@ fn reservation_can_only_shrink() {
         );
     }
 }
+
+#[test]
+fn error_names_the_real_limit_of_a_node_type_name() {
+    let errors = |length: usize| {
+        let node_type = json!({ "name": "x".repeat(length), "resources": { "cpu": "1", "memory": "1Gi" } });
+        let provider = json!({ "metadata": { "name": "aws" }, "spec": { "simulated": { "nodeTypes": [node_type] } } });
+        validate_provider(None, &serde_json::from_value(provider).unwrap())
+    };
+    assert_eq!(fields(&errors(59)), "");
+    assert!(errors(60)[0].message.contains("no more than 59 bytes"));
+}

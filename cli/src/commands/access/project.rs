@@ -23,7 +23,7 @@ use clap::{Args, Subcommand};
 use hanse_api::access::project::{AllowedCluster, AllowedTemplate};
 use hanse_api::access::{Project, ProjectSpec};
 use hanse_api::kinds::{PROJECTS, SPACE_INSTANCES};
-use hanse_api::name::check_label;
+use hanse_api::name::check_project_name;
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::{DeletedProject, VirtualClusterInstance};
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -153,7 +153,7 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             placement,
             nodes,
         } => {
-            check_label(&name)
+            check_project_name(&name)
                 .map_err(|reason| Error::usage(format!("{name:?} is not a valid project name: {reason}")))?;
             templates.check_names(&management).await?;
             placement.policy.check_name(&management).await?;
