@@ -59,6 +59,16 @@ async function save(page: Page, label = 'Save') {
 
 const showView = (page: Page, view: string) => page.getByLabel('View as').getByText(view, { exact: true }).click();
 
+test('the overview shows only the HTTP links of the annotation', async ({ context, page, api }) => {
+  await createTenant(api, 'linked', { template: {} });
+  const annotations = { 'loft.sh/custom-links': 'Shop=https://shop.example.com/a\nScript=javascript:alert(1)' };
+  await api('PATCH', `${TENANTS}/linked`, { metadata: { annotations } });
+  await openAs(context, page, owner, 'linked');
+  const link = page.getByRole('link', { name: 'Shop (shop.example.com)' });
+  await expect(link).toHaveAttribute('href', 'https://shop.example.com/a');
+  await expect(page.getByRole('link', { name: /^Script/ })).toHaveCount(0);
+});
+
 test('a form shows server errors at their field, and keeps an edit that conflicts', async ({ context, page, api }) => {
   const read = await createTenant(api, 'edited', { description: 'first', template: {} });
   await openAs(context, page, owner, 'edited/configuration');

@@ -1,4 +1,4 @@
-import { Group, Stack } from '@mantine/core';
+import { Anchor, Group, Stack } from '@mantine/core';
 import { CircleArrowUp, CircleDashed, Moon, Trash2 } from 'lucide-react';
 import { objectPath, TENANTS, type Space, type Tenant } from '@/api/resources';
 import { write } from '@/api/write';
@@ -27,6 +27,7 @@ import { formatAmount, quotaLabel } from '../projects/quotas';
 import { CredentialsCard } from './CredentialsCard';
 import { EncryptionCard } from './EncryptionCard';
 import { IssuedCredentialsCard } from './IssuedCredentialsCard';
+import { CUSTOM_LINKS, parseLinks } from './links';
 import { grantsOf } from './sharing';
 import { describeSleep, exactDuration, sleepConfig } from './sleep';
 import { LastActivity } from './SleepTab';
@@ -140,6 +141,12 @@ function details(tenant: Tenant & Space): Fact[] {
 
   const shares = grantsOf(tenant.spec?.extraAccessRules).map(({ name }) => (name === '*' ? 'all users' : name));
   const badges = Object.entries(labels).map(([key, value]) => <Badge key={key}>{`${key}=${value}`}</Badge>);
+  // A name can pose as anything, so the host is always shown.
+  const links = parseLinks(annotations[CUSTOM_LINKS]).map(({ name, url, host }, index) => (
+    <Anchor key={index} href={url} target="_blank" rel="noreferrer" inherit style={{ overflowWrap: 'anywhere' }}>
+      <bdi>{name}</bdi> {name ? `(${host})` : host}
+    </Anchor>
+  ));
   const helm = tenant.status?.helm;
   const external = isExternal(tenant) ? tenant.spec?.clusterRef : undefined;
   const reserved = Object.entries(tenant.status?.reservedQuota ?? {}).map(
@@ -147,6 +154,7 @@ function details(tenant: Tenant & Space): Fact[] {
   );
 
   const all: Fact[] = [
+    ['Links', links.length > 0 && <Stack gap={2}>{links}</Stack>],
     ['Last used', <LastActivity key="activity" tenant={tenant} />],
     ['Sleeps', !isExternal(tenant) && sentence(sleeps || 'only manually')],
     ['Deletion', annotations[NON_DELETABLE] === 'true' ? 'Protected' : deleteAfter && sentence(after(deleteAfter))],
