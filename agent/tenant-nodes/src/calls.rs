@@ -154,7 +154,8 @@ fn build(session: &Session, reporter: &mut Reporter) -> Option<Built> {
 
     let requests = session.requests.borrow();
     let templates = session.templates.borrow();
-    if !(requests.is_synced && templates.is_synced && session.devices.is_synced()) {
+    let priorities = session.priorities.borrow();
+    if !(requests.is_synced && templates.is_synced && priorities.is_synced && session.devices.is_synced()) {
         return None;
     }
 
@@ -163,6 +164,7 @@ fn build(session: &Session, reporter: &mut Reporter) -> Option<Built> {
         pods: &pods,
         nodes: &nodes,
         daemon_sets: &daemon_sets,
+        priorities: &priorities,
         budgets: &budgets,
         volumes: &volumes,
         namespaces: &namespaces,
@@ -235,6 +237,7 @@ pub(crate) async fn send_reports(session: &Session) {
     let mut pods = session.pods.subscribe();
     let mut nodes = session.nodes.subscribe();
     let mut daemon_sets = session.daemon_sets.subscribe();
+    let mut priorities = session.priorities.subscribe();
     let mut budgets = session.budgets.subscribe();
     let mut intent = session.intent.subscribe();
     let mut connections = session.connections.subscribe();
@@ -255,6 +258,7 @@ pub(crate) async fn send_reports(session: &Session) {
         pods.mark_unchanged();
         nodes.mark_unchanged();
         daemon_sets.mark_unchanged();
+        priorities.mark_unchanged();
         budgets.mark_unchanged();
         volumes.mark_unchanged();
         namespaces.mark_unchanged();
@@ -295,6 +299,7 @@ pub(crate) async fn send_reports(session: &Session) {
             _ = pods.changed() => {}
             _ = nodes.changed() => {}
             _ = daemon_sets.changed() => {}
+            _ = priorities.changed() => {}
             _ = budgets.changed() => {}
             _ = volumes.changed() => {}
             _ = namespaces.changed() => {}

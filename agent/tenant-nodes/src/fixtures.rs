@@ -4,7 +4,7 @@ use crate::observed::Observed;
 use crate::observed::devices;
 use crate::observed::namespace::Namespace;
 use crate::observed::node::{MANAGED_ANNOTATION, Node};
-use crate::observed::pod::{BlockingBudget, DaemonSet, Pod};
+use crate::observed::pod::{BlockingBudget, DaemonSet, Pod, PriorityClass};
 use crate::observed::requests::{Request, Template};
 use crate::observed::table::{Summary, Table};
 use crate::observed::volumes::{AttachLimits, Attachment, Claim, Class, Volume};
@@ -114,6 +114,7 @@ pub(crate) struct Cluster {
     pub(crate) devices: devices::Tables,
     pub(crate) attach_limits: Table<AttachLimits>,
     pub(crate) daemon_sets: Table<DaemonSet>,
+    pub(crate) priorities: Table<PriorityClass>,
     pub(crate) budgets: Table<BlockingBudget>,
     pub(crate) volumes: Table<Volume>,
     pub(crate) attachments: Table<Attachment>,
@@ -135,6 +136,7 @@ impl Cluster {
             devices: devices::Tables::new(),
             attach_limits: table([]),
             daemon_sets: table([]),
+            priorities: table([]),
             budgets: table([]),
             volumes: table([]),
             attachments: table([]),
@@ -155,6 +157,7 @@ impl Cluster {
             devices: &self.devices,
             attach_limits: &self.attach_limits,
             daemon_sets: &self.daemon_sets,
+            priorities: &self.priorities,
             budgets: &self.budgets,
             volumes: &self.volumes,
             attachments: &self.attachments,

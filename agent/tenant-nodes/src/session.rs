@@ -3,7 +3,7 @@
 use crate::observed::devices;
 use crate::observed::namespace::Namespace;
 use crate::observed::node::Node;
-use crate::observed::pod::{BlockingBudget, DaemonSet, Pod};
+use crate::observed::pod::{BlockingBudget, DaemonSet, Pod, PriorityClass};
 use crate::observed::requests::{Request, Template};
 use crate::observed::table::Table;
 use crate::observed::volumes::{AttachLimits, Attachment, Claim, Class, Volume};
@@ -51,6 +51,7 @@ pub(crate) struct Session {
     pub(crate) pods: watch::Sender<Table<Pod>>,
     pub(crate) nodes: watch::Sender<Table<Node>>,
     pub(crate) daemon_sets: watch::Sender<Table<DaemonSet>>,
+    pub(crate) priorities: watch::Sender<Table<PriorityClass>>,
     pub(crate) budgets: watch::Sender<Table<BlockingBudget>>,
     pub(crate) volumes: watch::Sender<Table<Volume>>,
     pub(crate) namespaces: watch::Sender<Table<Namespace>>,
@@ -80,6 +81,7 @@ impl Session {
             pods: watch::Sender::new(Table::new()),
             nodes: watch::Sender::new(Table::new()),
             daemon_sets: watch::Sender::new(Table::new()),
+            priorities: watch::Sender::new(Table::new()),
             attachments: watch::Sender::new(Table::new()),
             volumes: watch::Sender::new(Table::new()),
             namespaces: watch::Sender::new(Table::new()),

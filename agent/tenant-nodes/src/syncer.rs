@@ -70,6 +70,7 @@ impl NodeSyncer {
             Box::pin(reflector::run(session, &session.pods)),
             Box::pin(reflector::run(session, &session.nodes)),
             Box::pin(reflector::run(session, &session.daemon_sets)),
+            Box::pin(reflector::run(session, &session.priorities)),
             Box::pin(reflector::run(session, &session.budgets)),
             Box::pin(reflector::run(session, &session.volumes)),
             Box::pin(reflector::run(session, &session.namespaces)),

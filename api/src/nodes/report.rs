@@ -76,6 +76,9 @@ pub struct PodShape {
     /// Its priority.
     #[serde(skip_serializing_if = "is_default")]
     pub priority: i32,
+    /// True if its `preemptionPolicy` is `Never`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub never_preempts: bool,
     /// IDs of the groups that it belongs to. A group is the set of pods that a rule selects.
     #[serde(skip_serializing_if = "is_default")]
     pub groups: Vec<u64>,

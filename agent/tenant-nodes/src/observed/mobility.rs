@@ -7,7 +7,7 @@ use hanse_api::nodes::scheduling::Operator;
 
 /// The fields of a pod that are not decoded, and that do not restrict its nodes. Admission adds what a RuntimeClass
 /// requires to other fields.
-const NEUTRAL_FIELDS: [&str; 25] = [
+const NEUTRAL_FIELDS: [&str; 23] = [
     "activeDeadlineSeconds",
     "automountServiceAccountToken",
     "dnsConfig",
@@ -22,8 +22,6 @@ const NEUTRAL_FIELDS: [&str; 25] = [
     "hostnameOverride",
     "imagePullSecrets",
     "os",
-    "preemptionPolicy",
-    "priorityClassName",
     "readinessGates",
     "runtimeClassName",
     "securityContext",

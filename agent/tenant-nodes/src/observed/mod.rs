@@ -24,7 +24,7 @@ pub(crate) mod wire;
 
 use self::namespace::Namespace;
 use self::node::Node;
-use self::pod::{BlockingBudget, DaemonSet, Pod};
+use self::pod::{BlockingBudget, DaemonSet, Pod, PriorityClass};
 use self::requests::{Request, Template};
 use self::table::Table;
 use self::volumes::{AttachLimits, Attachment, Claim, Class, Volume};
@@ -38,6 +38,7 @@ pub(crate) struct Observed<'a> {
     pub(crate) pods: &'a Table<Pod>,
     pub(crate) nodes: &'a Table<Node>,
     pub(crate) daemon_sets: &'a Table<DaemonSet>,
+    pub(crate) priorities: &'a Table<PriorityClass>,
     pub(crate) budgets: &'a Table<BlockingBudget>,
     pub(crate) volumes: &'a Table<Volume>,
     pub(crate) namespaces: &'a Table<Namespace>,

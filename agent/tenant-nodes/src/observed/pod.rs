@@ -1,4 +1,4 @@
-//! What is kept of pods, and of the DaemonSets and PodDisruptionBudgets that govern them.
+//! What is kept of pods, and of the DaemonSets, PriorityClasses and PodDisruptionBudgets that govern them.
 
 use super::fingerprint::{Fingerprints, hash};
 use super::mobility::{self, forbids_disruption};
@@ -288,6 +288,8 @@ pub(crate) struct DaemonSet {
     pub(crate) devices: PodClaims,
     /// The labels of its pods.
     pub(crate) labels: Fingerprints,
+    /// Name of the PriorityClass of its pods. Their template has no priority, because admission adds it to each pod.
+    pub(crate) priority_class: String,
     pub(crate) shape: Arc<Shape>,
 }
 
@@ -303,16 +305,43 @@ impl Summary for DaemonSet {
         object.metadata.deletion_timestamp.is_none().then(|| Self {
             devices: PodClaims::of(&template.metadata, &template.spec, &wire::PodStatus::default()),
             labels: Fingerprints::of(&template.metadata.labels),
+            priority_class: template.spec.priority_class_name.clone(),
             shape: Arc::new(Shape::of(&template.metadata, &template.spec)),
         })
     }
 
     fn heap_bytes(&self) -> usize {
-        size_of_val(self.labels.hashes()) + self.devices.heap_bytes()
+        size_of_val(self.labels.hashes()) + self.devices.heap_bytes() + self.priority_class.len()
     }
 
     fn shape_mut(&mut self) -> Option<&mut Arc<Shape>> {
         Some(&mut self.shape)
+    }
+}
+
+/// A PriorityClass.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct PriorityClass {
+    pub(crate) value: i32,
+    /// True if it applies to the pods that name no class.
+    pub(crate) is_default: bool,
+}
+
+impl Summary for PriorityClass {
+    type Spec = IgnoredAny;
+    type Status = IgnoredAny;
+    const PATH: &'static str = "/apis/scheduling.k8s.io/v1/priorityclasses";
+    const MAX_BYTES: usize = 256 << 10;
+
+    fn of(class: Object<Self::Spec, Self::Status>) -> Option<Self> {
+        Some(Self {
+            value: class.value,
+            is_default: class.global_default,
+        })
+    }
+
+    fn heap_bytes(&self) -> usize {
+        0
     }
 }
 

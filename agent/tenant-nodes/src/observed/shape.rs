@@ -46,6 +46,7 @@ impl Shape {
     pub(crate) fn of(metadata: &Metadata, spec: &PodSpec) -> Self {
         let mut shape = PodShape {
             priority: spec.priority,
+            never_preempts: spec.preemption_policy == "Never",
             tolerations: tolerations(spec),
             ..PodShape::default()
         };

@@ -29,6 +29,9 @@ pub(crate) struct Object<Spec: Default, Status: Default> {
     pub(crate) provisioner: String,
     pub(crate) volume_binding_mode: String,
     pub(crate) allowed_topologies: Vec<TopologyTerm>,
+    /// This and the next field are those of a PriorityClass.
+    pub(crate) value: i32,
+    pub(crate) global_default: bool,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -114,6 +117,8 @@ pub(crate) fn is_ready(conditions: &[Condition]) -> bool {
 pub(crate) struct PodSpec {
     pub(crate) node_name: String,
     pub(crate) priority: i32,
+    pub(crate) priority_class_name: String,
+    pub(crate) preemption_policy: String,
     pub(crate) host_network: bool,
     pub(crate) containers: Vec<Container>,
     pub(crate) init_containers: Vec<Container>,

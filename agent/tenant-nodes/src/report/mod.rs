@@ -423,6 +423,22 @@ mod tests {
     }
 
     #[test]
+    fn daemon_set_has_the_priority_of_its_class() {
+        for (class, expected) in [("logs", -5), ("", 7), ("missing", i32::MAX)] {
+            let mut cluster = Cluster::new(node("n"), vec![pending("p")]);
+            cluster.priorities = table([
+                json!({ "metadata": { "name": "logs" }, "value": -5 }),
+                json!({ "metadata": { "name": "usual" }, "value": 7, "globalDefault": true }),
+            ]);
+            let spec = json!({ "priorityClassName": class, "containers": [{}] });
+            cluster.daemon_sets = table([json!({ "spec": { "template": { "spec": spec } } })]);
+
+            let report = cluster.report(10);
+            assert_eq!(report.shapes[&report.daemon_sets[0]].priority, expected, "{class}");
+        }
+    }
+
+    #[test]
     fn bound_and_pending_members_of_a_gang_share_a_shape() {
         let gang = json!({
             "metadata": { "annotations": { labels::GANG_NAME: "g", labels::GANG_SIZE: "3" } },

@@ -5,8 +5,9 @@ use super::groups::{Groups, Memberships};
 use super::volumes::{Needs, Storage};
 use crate::observed::Observed;
 use crate::observed::fingerprint::hash;
-use crate::observed::pod::Pod;
+use crate::observed::pod::{Pod, PriorityClass};
 use crate::observed::shape::{Amounts, MAX_SHAPE_BYTES, Shape};
+use crate::observed::table::Table;
 use crate::observed::volumes::attachments;
 use hanse_api::quantity::Quantity;
 use std::collections::BTreeMap;
@@ -64,7 +65,10 @@ impl<'a> Workloads<'a> {
             let needs = Needs::default().with_devices(devices.demand(&set.devices, &set.shape, None));
             let shape = memberships.and_then(|found| cache.complete(&set.shape, &found, &needs));
             all.is_complete &= shape.is_some();
-            all.daemon_sets.push(shape.unwrap_or_else(|| Arc::clone(&set.shape)));
+
+            let shape = shape.unwrap_or_else(|| Arc::clone(&set.shape));
+            let priority = priority_of(&set.priority_class, observed.priorities);
+            all.daemon_sets.push(with_priority(shape, priority));
         }
 
         let storage = Storage::new(observed.pods, observed.claims, observed.volumes, observed.classes);
@@ -97,6 +101,30 @@ impl<'a> Workloads<'a> {
         all.pods.retain(|resolved| !devices.awaits_scheduler(resolved.pod));
         all
     }
+}
+
+/// Returns the priority that admission gives a pod that names `class`, or none if that is empty. If the class is not
+/// known, the result is the highest priority, so that the plan does not count on preempting the pod.
+fn priority_of(class: &str, classes: &Table<PriorityClass>) -> i32 {
+    if !class.is_empty() {
+        return classes.entries().get(class).map_or(i32::MAX, |class| class.value);
+    }
+    if !classes.is_complete {
+        return i32::MAX;
+    }
+
+    let defaults = classes.entries().values().filter(|class| class.is_default);
+    defaults.map(|class| class.value).min().unwrap_or_default()
+}
+
+fn with_priority(shape: Arc<Shape>, priority: i32) -> Arc<Shape> {
+    if shape.spec.priority == priority {
+        return shape;
+    }
+
+    let mut spec = shape.spec.clone();
+    spec.priority = priority;
+    Arc::new(Shape::new(shape.requests.clone(), spec))
 }
 
 fn namespace_of(key: &str) -> &str {
