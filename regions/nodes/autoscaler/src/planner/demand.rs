@@ -76,6 +76,11 @@ impl<'a> Planner<'a> {
                 Some(deferred())
             };
 
+            // The pods of a request do not exist yet, so the scheduler preempts nothing for them.
+            if blocker.is_none() && !pods.are_planned() && self.needs_preemption(index) {
+                self.shapes.allow_preemption(index);
+            }
+
             keys.insert(key);
             let left = pods.count;
             demand.insert(index, Waiting { pods, left, blocker });
@@ -85,6 +90,12 @@ impl<'a> Planner<'a> {
             self.backoffs.retain_shapes(|key| keys.contains(key));
         }
         demand
+    }
+
+    /// Returns true if a pod can preempt DaemonSets, and no new node suits it beside them. A node that also runs its
+    /// DaemonSets is preferred, even if it costs more.
+    fn needs_preemption(&self, shape: usize) -> bool {
+        self.shapes.can_preempt(shape) && self.suitable(shape, &self.catalog.dynamic()).is_err()
     }
 
     /// Returns why no node can be planned for the pods of a shape, whatever the pools offer.

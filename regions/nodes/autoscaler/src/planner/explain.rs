@@ -66,7 +66,8 @@ impl<'a> Planner<'a> {
             if need == Quantity::ZERO {
                 return None;
             }
-            let most = offerings.iter().map(|o| self.shapes.free(&o.space, name)).max()?;
+            let spaces = offerings.iter().map(|offering| offering.space.open_to(shape));
+            let most = spaces.map(|space| self.shapes.free(&space, name)).max()?;
             let most = Quantity::from_millis(most);
             (need > most).then(|| {
                 let need = format_amount(name, need);

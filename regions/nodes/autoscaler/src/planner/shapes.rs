@@ -8,8 +8,10 @@ use hanse_api::nodes::labels::ZONE;
 use hanse_api::nodes::report::{ATTACHMENTS_PREFIX, MAX_CONSTRAINTS, MAX_SHAPES, NodeReport, NodesReport, PodShape};
 use hanse_api::nodes::scheduling::{Requirement, Taint, TaintEffect};
 use hanse_api::nodes::{Labels, ResourceList, amount};
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 /// Maximum number of resources that pods are packed by. A pod that requests a further one fits no node.
 const MAX_RESOURCES: usize = 24;
@@ -33,6 +35,8 @@ pub(super) struct Shape<'a> {
     exclusive: Vec<usize>,
     /// True if it requests a GPU, or if another pod of its gang does.
     pub(super) wants_gpu: bool,
+    /// True if it is planned in the place of DaemonSets with a lower priority.
+    preempts: bool,
     /// Number of steps of a comparison with a node that has no taints.
     pub(super) complexity: usize,
 }
@@ -75,21 +79,28 @@ pub(super) fn meets_volume(requirement: &Requirement, labels: &Labels) -> bool {
     requirement.admits(labels.get(&requirement.key).or_else(zone))
 }
 
+/// The pod that a DaemonSet is expected to start on a node.
+#[derive(Clone)]
+struct Daemon {
+    priority: i32,
+    requests: Vec<(usize, u64)>,
+    exclusive: Vec<usize>,
+}
+
 /// What is free on a node.
 #[derive(Clone, Default)]
 pub(super) struct Space {
     free: [u64; MAX_RESOURCES],
     exclusive: BTreeSet<usize>,
+    /// The expected pods that have been subtracted. A node that reports its own space has none.
+    daemons: Rc<Vec<Daemon>>,
 }
 
 impl Space {
     /// Returns how many of `count` pods fit.
     pub(super) fn fits(&self, shape: &Shape<'_>, count: u32) -> u32 {
-        let is_short = shape
-            .requests
-            .iter()
-            .any(|(resource, need)| self.free[*resource] < *need);
-        if is_short || shape.is_unsatisfiable || shape.exclusive.iter().any(|key| self.exclusive.contains(key)) {
+        let space = self.open_to(shape);
+        if shape.is_unsatisfiable || !space.has_space(&shape.requests, &shape.exclusive) {
             return 0;
         }
         if !shape.exclusive.is_empty() {
@@ -98,26 +109,78 @@ impl Space {
         let by_resource = shape
             .requests
             .iter()
-            .map(|(resource, need)| self.free[*resource] / need);
+            .map(|(resource, need)| space.free[*resource] / need);
         by_resource.fold(count, |count, fit| count.min(u32::try_from(fit).unwrap_or(u32::MAX)))
     }
 
+    /// Subtracts `count` pods. Like the scheduler, pods that preempt spare each DaemonSet that still fits beside them.
     pub(super) fn take(&mut self, shape: &Shape<'_>, count: u32) {
-        for (resource, need) in &shape.requests {
-            self.free[*resource] = self.free[*resource].saturating_sub(need.saturating_mul(u64::from(count)));
-        }
-        if count > 0 {
-            self.exclusive.extend(&shape.exclusive);
+        let victims = if shape.preempts {
+            self.evict_below(shape.spec.priority)
+        } else {
+            Vec::new()
+        };
+
+        self.occupy(&shape.requests, &shape.exclusive, count);
+        for daemon in victims {
+            if self.has_space(&daemon.requests, &daemon.exclusive) {
+                self.add_daemon(daemon);
+            }
         }
     }
 
     /// Returns the largest fraction of any resource that a pod takes. The pod must fit.
     pub(super) fn share(&self, shape: &Shape<'_>) -> f64 {
+        let space = self.open_to(shape);
         let least = if shape.exclusive.is_empty() { 1e-6 } else { 1.0 };
         let shares = shape.requests.iter();
         shares
-            .map(|(resource, need)| *need as f64 / self.free[*resource] as f64)
+            .map(|(resource, need)| *need as f64 / space.free[*resource] as f64)
             .fold(least, f64::max)
+    }
+
+    /// Returns the space together with that of the DaemonSets that a pod preempts.
+    pub(super) fn open_to(&self, shape: &Shape<'_>) -> Cow<'_, Self> {
+        let mut space = Cow::Borrowed(self);
+        if shape.preempts {
+            space.to_mut().evict_below(shape.spec.priority);
+        }
+        space
+    }
+
+    fn has_space(&self, requests: &[(usize, u64)], exclusive: &[usize]) -> bool {
+        requests.iter().all(|(resource, need)| self.free[*resource] >= *need)
+            && exclusive.iter().all(|key| !self.exclusive.contains(key))
+    }
+
+    fn occupy(&mut self, requests: &[(usize, u64)], exclusive: &[usize], count: u32) {
+        for (resource, need) in requests {
+            self.free[*resource] = self.free[*resource].saturating_sub(need.saturating_mul(u64::from(count)));
+        }
+        if count > 0 {
+            self.exclusive.extend(exclusive);
+        }
+    }
+
+    fn add_daemon(&mut self, daemon: Daemon) {
+        self.occupy(&daemon.requests, &daemon.exclusive, 1);
+        Rc::make_mut(&mut self.daemons).push(daemon);
+    }
+
+    /// Frees the space of the DaemonSets with a lower priority, and returns them, highest priority first.
+    fn evict_below(&mut self, priority: i32) -> Vec<Daemon> {
+        let all = self.daemons.iter().cloned();
+        let (mut victims, kept): (Vec<Daemon>, Vec<Daemon>) = all.partition(|daemon| daemon.priority < priority);
+        self.daemons = Rc::new(kept);
+
+        for daemon in &victims {
+            for (resource, need) in &daemon.requests {
+                self.free[*resource] = self.free[*resource].saturating_add(*need);
+            }
+            self.exclusive.retain(|key| !daemon.exclusive.contains(key));
+        }
+        victims.sort_by_key(|daemon| Reverse(daemon.priority));
+        victims
     }
 }
 
@@ -153,6 +216,7 @@ impl<'a> Shapes<'a> {
                 is_unsatisfiable: false,
                 exclusive: Vec::new(),
                 wants_gpu: includes_gpu(&spec.requests) || spec.gang.iter().any(|gang| gpu_gangs.contains(&gang.name)),
+                preempts: false,
                 complexity: complexity(spec),
             };
             for name in spec.requests.keys() {
@@ -185,6 +249,20 @@ impl<'a> Shapes<'a> {
             resources,
             daemon_sets,
         }
+    }
+
+    /// Returns true if the scheduler would preempt the pod of any DaemonSet for a pod of `shape`.
+    pub(super) fn can_preempt(&self, shape: usize) -> bool {
+        let spec = self.all[shape].spec;
+        let is_lower = |daemon: &usize| self.all[*daemon].spec.priority < spec.priority;
+        !spec.never_preempts && self.daemon_sets.iter().any(is_lower)
+    }
+
+    /// Plans the pods of `shape` in the place of the DaemonSets that they can preempt.
+    pub(super) fn allow_preemption(&mut self, shape: usize) {
+        let shape = &mut self.all[shape];
+        shape.preempts = true;
+        shape.complexity += self.daemon_sets.len();
     }
 
     pub(super) fn index_of(&self, id: &str) -> Option<usize> {
@@ -245,7 +323,11 @@ impl<'a> Shapes<'a> {
         for &index in &self.daemon_sets {
             let shape = &self.all[index];
             if space.fits(shape, 1) == 1 && shape.accepts(labels, taints) {
-                space.take(shape, 1);
+                space.add_daemon(Daemon {
+                    priority: shape.spec.priority,
+                    requests: shape.requests.clone(),
+                    exclusive: shape.exclusive.clone(),
+                });
                 daemons.push(index);
             }
         }

@@ -77,6 +77,35 @@ fn pods_get_the_cheapest_nodes_that_suit_them() {
 }
 
 #[test]
+fn pod_takes_the_place_of_a_daemon_set_only_if_it_may_and_must() {
+    let check = |name: &str, change: Change, has_large_type: bool, expected: &[&str], reason: &str| {
+        let mut s = scenario();
+        if !has_large_type {
+            s.pools[0].node_type_selector = vec![requirement("size", "small")];
+            s.types[0].spec.properties.insert("size".into(), "small".into());
+        }
+        s.report.shapes.insert("daemon".into(), shape(1, 1, 0));
+        s.report.daemon_sets.push("daemon".into());
+
+        let mut pod = shape(4, 1, 0);
+        pod.priority = 10;
+        change(&mut s, &mut pod);
+        s.set_pending("pod", pod, 1);
+
+        let plan = s.step();
+        assert_eq!(created(&plan), expected, "{name}");
+        assert_eq!(waiting(&plan), [reason], "{name}");
+        assert!(is_idle(&s.plan()), "{name}");
+    };
+    check("preemption", |_, _| {}, false, &["small"], "Provisioning");
+    check("space for both", |_, _| {}, true, &["large"], "Provisioning");
+    let change: Change = |_, pod| pod.priority = 0;
+    check("same priority", change, false, &[], "NoNodeTypeFits");
+    let change: Change = |_, pod| pod.never_preempts = true;
+    check("policy", change, false, &[], "NoNodeTypeFits");
+}
+
+#[test]
 fn pod_without_a_node_gets_a_reason_and_a_remedy() {
     let check = |mut pod: PodShape, change: Change, reason: &str, text: &str| {
         let mut s = scenario();
