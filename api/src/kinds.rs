@@ -87,6 +87,21 @@ pub const STORAGE_ACCESS_KEYS: KindName = KindName {
     ..ACCESS_KEYS
 };
 
+/// The kinds of `management.loft.sh` that are also served in `storage.loft.sh`.
+pub const STORAGE_ALIASES: [KindName; 11] = [
+    CLUSTER_ACCESSES,
+    CLUSTER_ROLE_TEMPLATES,
+    CLUSTERS,
+    PROJECTS,
+    SHARED_SECRETS,
+    SPACE_INSTANCES,
+    SPACE_TEMPLATES,
+    TEAMS,
+    USERS,
+    VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
+];
+
 /// Returns the kinds whose properties pass `test`, in the order of the table of kinds.
 pub fn with(test: fn(Traits) -> bool) -> Vec<&'static KindName> {
     ALL.iter().filter(|kind| test(kind.traits)).collect()

@@ -19,6 +19,7 @@
 //! - [`requests`]: bodies of subresources and of resources that are not stored.
 //! - [`commands`]: the subresources that change only the status of their object.
 //! - [`event`], [`audit_event`], [`audit_search`]: Kubernetes events, audit events, and searches for those.
+//! - [`validation`]: the rules of admission that the CLI also checks offline.
 //! - [`ownership`]: owner references and cascading deletion.
 //! - [`schema`]: the schemas of the types. [`compatibility`]: the fields of vCluster Platform that have no effect.
 //! - [`duration`], [`quantity`], [`semver`], [`yaml`]: parsers. [`suggest`]: corrections of misspelled names.
@@ -47,6 +48,7 @@ pub mod services;
 pub mod stored;
 pub mod suggest;
 pub mod tenants;
+pub mod validation;
 pub mod yaml;
 
 pub use hanse_meta::{

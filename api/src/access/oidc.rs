@@ -3,8 +3,10 @@
 use crate::meta::Object;
 use crate::status::Cause;
 use crate::time::Timestamp;
+use data_encoding::HEXLOWER;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 /// An application that uses Hanse as its identity provider.
 pub type OidcClient = Object<OidcClientSpec, ()>;
@@ -42,6 +44,27 @@ pub struct OidcClientSpec {
     /// Allowed redirect URIs, compared exactly. Each must use HTTPS, or HTTP on a loopback address.
     #[serde(rename = "redirectURIs")]
     pub redirect_uris: Vec<String>,
+}
+
+/// Sets the default ID, and replaces the secret with its hash. An update without a secret keeps the hash, unless the
+/// client becomes public.
+pub fn prepare_client(old: Option<&OidcClient>, new: &mut OidcClient) {
+    let spec = &mut new.spec;
+    if spec.client_id.is_empty() {
+        spec.client_id.clone_from(&new.metadata.name);
+    }
+
+    // Never accept a hash from the client.
+    spec.client_secret_sha256 = match old {
+        Some(old) if !spec.public => old.spec.client_secret_sha256.clone(),
+        _ => String::new(),
+    };
+
+    // An invalid secret is left in place for validation to reject.
+    if is_client_secret(&spec.client_secret) && !spec.public {
+        let secret = std::mem::take(&mut spec.client_secret);
+        spec.client_secret_sha256 = HEXLOWER.encode(&Sha256::digest(secret));
+    }
 }
 
 /// Validates a client, except for the syntax of its redirect URIs, and returns all errors.

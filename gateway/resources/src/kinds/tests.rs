@@ -18,6 +18,15 @@ use std::sync::LazyLock;
 static OPENAPI: LazyLock<OpenApi> = LazyLock::new(|| OpenApi::new(&SERVED_KINDS));
 
 #[test]
+fn declared_storage_aliases_are_the_served_ones() {
+    let aliases = KINDS.iter().filter(|kind| kind.info().is_alias);
+    let aliases = aliases.filter(|kind| kind.names().group == hanse_api::kinds::STORAGE_GROUP);
+    let mut served = Vec::from_iter(aliases.map(|kind| kind.names().kind));
+    served.retain(|kind| *kind != hanse_api::kinds::ACCESS_KEYS.kind);
+    assert_eq!(served, hanse_api::kinds::STORAGE_ALIASES.map(|kind| kind.kind));
+}
+
+#[test]
 fn names_are_unique_and_cells_match_columns() {
     for (i, kind) in KINDS.iter().enumerate() {
         let cells = kind.cells(&serde_json::json!({}));

@@ -2,16 +2,15 @@
 //! clients) and signing keys, which administrators can read and delete. A deleted key is replaced when one is next
 //! needed.
 
-use crate::admission::{TypedKind, default_to};
+use crate::admission::TypedKind;
 use crate::columns::{Column, cell, cell_if_set, column, wide_column};
-use hanse_api::access::oidc::{MAX_REDIRECT_URI_LEN, OidcGrant, OidcKey, is_client_secret, validate_client};
+use hanse_api::access::oidc::{MAX_REDIRECT_URI_LEN, OidcGrant, OidcKey, prepare_client, validate_client};
 use hanse_api::access::{OidcClient, Principal};
 use hanse_api::json;
 use hanse_api::kinds::{OIDC_CLIENTS, OIDC_GRANTS, OIDC_KEYS};
 use hanse_api::meta::ObjectMeta;
 use hanse_api::status::Cause;
 use hanse_apiserver::kind::KindInfo;
-use hanse_crypto::pki::sha256_hex;
 use openidconnect::url::{Host, Url};
 use serde_json::{Value, json};
 
@@ -93,21 +92,8 @@ impl TypedKind for Clients {
         }),
     ];
 
-    /// Replaces the secret with its hash. An update without a secret keeps the hash, unless the client becomes public.
     fn prepare(old: Option<&OidcClient>, new: &mut OidcClient, _caller: &Principal) {
-        let spec = &mut new.spec;
-        default_to(&mut spec.client_id, &new.metadata.name);
-
-        // Never accept a hash from the client.
-        spec.client_secret_sha256 = match old {
-            Some(old) if !spec.public => old.spec.client_secret_sha256.clone(),
-            _ => String::new(),
-        };
-
-        // An invalid secret is left in place for validation to reject.
-        if is_client_secret(&spec.client_secret) && !spec.public {
-            spec.client_secret_sha256 = sha256_hex(std::mem::take(&mut spec.client_secret).as_bytes());
-        }
+        prepare_client(old, new);
         redact_last_applied(&mut new.metadata, SECRET_FIELD);
     }
 
@@ -159,6 +145,7 @@ impl TypedKind for Keys {
 mod tests {
     use super::*;
     use crate::adapter::served;
+    use hanse_crypto::pki::sha256_hex;
 
     fn client(spec: Value) -> Value {
         json!({ "metadata": { "name": "grafana" }, "spec": spec })

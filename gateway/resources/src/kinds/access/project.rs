@@ -13,12 +13,12 @@ use crate::columns::{Column, cell, wide_column};
 use crate::context::Context;
 use crate::kinds::deletion_protection::check_deletion_protection;
 use async_trait::async_trait;
-use hanse_api::access::{Owner, Project, project};
+use hanse_api::access::{Owner, Project};
 use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::deletion::project::is_configured;
-use hanse_api::tenants::maintenance_window;
+use hanse_api::validation::validate_project;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::{KindInfo, Listing, Subresource};
@@ -102,13 +102,7 @@ impl TypedKind for Projects {
 
     /// Also forbids removing the contents finalizer from a terminating project, which would orphan its objects.
     fn validate(old: Option<&Project>, new: &Project) -> Vec<Cause> {
-        let mut errors = project::validate(new);
-        errors.extend(
-            new.spec
-                .maintenance_window
-                .as_deref()
-                .and_then(maintenance_window::validate),
-        );
+        let mut errors = validate_project(new);
         let Some(old) = old else { return errors };
         errors.extend(argocd::validate_status(old, new));
         errors.extend(quotas::validate_status(old, new));

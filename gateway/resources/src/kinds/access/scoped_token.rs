@@ -1,7 +1,6 @@
 //! Scoped tokens, which carry a subset of the caller's permissions. They are created on request and never stored.
 
 use super::access_key::binding::scope_uids;
-use super::access_key::create::scope_error;
 use crate::context::Context;
 use crate::request::{SpecialRequest, invalid};
 use crate::request_schemas::strict;
@@ -9,6 +8,7 @@ use hanse_api::access::Scope;
 use hanse_api::kinds::SCOPED_TOKENS;
 use hanse_api::requests::{ScopedTokenSpec, ScopedTokenStatus};
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::validation::access_key::scope_error;
 use hanse_auth::authn::{SCOPED_TOKEN_PREFIX, ScopedToken};
 use hanse_auth::sealed::{MAX_SEALED_LEN, Sealed as _, seal};
 use serde_json::{Value, json};

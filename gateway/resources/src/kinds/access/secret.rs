@@ -9,16 +9,13 @@ use async_trait::async_trait;
 use hanse_api::access::{Principal, ProjectSecret, SecretSpec, secret};
 use hanse_api::kinds::{PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
 use hanse_api::meta::Object;
-use hanse_api::name::check_label;
 use hanse_api::status::{ApiResult, Cause, Status};
+use hanse_api::validation::{MAX_PROJECTS, validate_secret};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::KindInfo;
 use hanse_state::objects::Op;
 use serde_json::json;
-
-/// Maximum number of projects that a shared secret is granted to.
-const MAX_PROJECTS: usize = 1000;
 
 /// Secrets of a project, in its namespace.
 pub(crate) struct ProjectSecrets;
@@ -145,16 +142,4 @@ impl TypedKind for SharedSecrets {
 fn unbound_projects(secret: &mut ProjectSecret) -> Vec<&mut secret::GrantedProject> {
     let entries = secret.spec.projects.iter_mut().take(MAX_PROJECTS);
     entries.filter(|entry| entry.uid.is_empty()).collect()
-}
-
-fn validate_secret(spec: &SecretSpec, max_projects: usize) -> Vec<Cause> {
-    let mut errors = secret::validate(spec);
-    let projects = &spec.projects;
-    if projects.len() > max_projects || projects.iter().any(|project| check_label(&project.name).is_err()) {
-        errors.push(Cause::invalid(
-            "spec.projects",
-            format!("Invalid value: only a SharedSecret can name projects, at most {MAX_PROJECTS}"),
-        ));
-    }
-    errors
 }

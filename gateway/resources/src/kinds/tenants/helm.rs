@@ -6,11 +6,12 @@ use hanse_api::fleet::Cluster;
 use hanse_api::fleet::intent::Runtime;
 use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
-use hanse_api::status::{ApiResult, Cause};
+use hanse_api::status::ApiResult;
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::config::{TenantConfig, helm};
+use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::virtual_cluster_instance::host;
+use hanse_api::validation::validate_release;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors;
 
@@ -33,19 +34,8 @@ pub(crate) async fn admit_release(
         return Ok(());
     }
 
-    let errors_of = |vci: &VirtualClusterInstance| {
-        let result = helm::resolve(vci, &TenantConfig::of(vci), &cluster.default_chart_version);
-        let mut errors = result.err().unwrap_or_default();
-        if matches!(vci.spec.settings.simulated_nodes, Some(1..)) {
-            let message = "Forbidden: a vCluster runs its pods on the real nodes of its host; remove it, or choose \
-                           another cluster";
-            errors.push(Cause::forbidden("spec.simulatedNodes", message));
-        }
-        errors
-    };
-
-    let existing = errors_of(old);
-    let mut errors = errors_of(new);
+    let existing = validate_release(old, &cluster.default_chart_version);
+    let mut errors = validate_release(new, &cluster.default_chart_version);
     errors.retain(|error| !existing.contains(error));
     errors::require_valid(&VIRTUAL_CLUSTER_INSTANCES, new.name(), errors)
 }

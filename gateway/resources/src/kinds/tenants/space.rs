@@ -12,11 +12,11 @@ use crate::kinds::deletion_protection::check_deletion_protection;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{CLUSTERS, FINALIZER_SPACE, SPACE_INSTANCES, SPACE_TEMPLATES};
-use hanse_api::meta::is_default;
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_api::tenants::{VirtualClusterInstance, VirtualClusterTemplate, space};
+use hanse_api::validation::validate_space_template;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -232,21 +232,7 @@ impl TypedKind for SpaceTemplates {
     const COLUMNS: &[Column<Self::Object>] = VirtualClusterTemplates::COLUMNS;
 
     fn validate(_old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
-        if !is_default(&new.spec.rollout) {
-            let message = "Forbidden: changes reach all spaces at once; remove this field";
-            return vec![Cause::forbidden("spec.rollout", message)];
-        }
-
-        let versions = (0..).map(|index: usize| format!("spec.versions[{index}]"));
-        let paths = std::iter::once("spec".to_owned()).chain(versions);
-        let errors = new.spec.definitions().zip(paths).filter_map(|(definition, path)| {
-            let error = space::check_definition_fields(definition)?;
-            Some(Cause {
-                field: format!("{path}.template.{}", error.field),
-                ..error
-            })
-        });
-        errors.collect()
+        validate_space_template(new)
     }
 
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {

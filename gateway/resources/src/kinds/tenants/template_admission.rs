@@ -21,6 +21,7 @@ use hanse_api::tenants::deletion::{auto, protection};
 use hanse_api::tenants::instance_metadata::{self, DefinitionChange};
 use hanse_api::tenants::virtual_cluster_instance::{definition, replace_rendered, template_name};
 use hanse_api::tenants::{Definition, InstanceKind, VirtualClusterInstance, VirtualClusterTemplate};
+use hanse_api::validation::validate_template_fields;
 use hanse_apiserver::{errors, object};
 use hanse_state::objects::Stored;
 use hanse_template::trial;
@@ -180,7 +181,8 @@ impl Admission<'_> {
         }
 
         self.use_default_template().await?;
-        self.check_fields()?;
+        let contradictions = validate_template_fields(&self.tenant);
+        errors::require_valid(self.names(), self.tenant.name(), contradictions)?;
         if template_name(&self.tenant).is_none() {
             if self.is_limited().await {
                 let reason = format!(
@@ -227,28 +229,6 @@ impl Admission<'_> {
             default.clone_into(&mut self.tenant.spec.template_ref.get_or_insert_default().name);
         }
         Ok(())
-    }
-
-    /// Rejects fields that contradict each other.
-    fn check_fields(&self) -> ApiResult<()> {
-        let spec = &self.tenant.spec;
-        let has_template = template_name(&self.tenant).is_some();
-
-        let mut errors = Vec::new();
-        if has_template && inline(&self.tenant).is_some() {
-            let message = "Forbidden: may not be set together with spec.templateRef";
-            errors.push(Cause::forbidden("spec.template", message));
-        }
-        let reference = spec.template_ref.as_ref();
-        if !has_template && reference.is_some_and(|reference| reference.sync_once || !reference.version.is_empty()) {
-            errors.push(Cause::required("spec.templateRef.name", "Required value"));
-        }
-        if !has_template && !spec.parameters.trim().is_empty() {
-            let message = "Forbidden: parameters need a template in spec.templateRef";
-            errors.push(Cause::forbidden("spec.parameters", message));
-        }
-
-        errors::require_valid(self.names(), self.tenant.name(), errors)
     }
 
     /// Resolves the version, and renders the definition into the status.

@@ -24,6 +24,7 @@ use hanse_api::tenants::config::{TenantConfig, admission as config_rules};
 use hanse_api::tenants::{
     InstanceKind, VirtualClusterInstance, cut_off, external, maintenance_window, virtual_cluster_instance as rules,
 };
+use hanse_api::validation;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::{KindInfo, Listing, Subresource, WriteInfo};
@@ -290,20 +291,9 @@ fn changes_content(old: Option<&VirtualClusterInstance>, new: &VirtualClusterIns
 }
 
 fn validate_all(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstance) -> Vec<Cause> {
-    [
-        old.map_or_else(|| rules::validate(new), |old| rules::validate_update(old, new)),
-        external::validate(new),
-        Vec::from_iter(
-            new.spec
-                .maintenance_window
-                .as_deref()
-                .and_then(maintenance_window::validate),
-        ),
-        old.map_or_else(Vec::new, |old| external::validate_change(old, new)),
-        config_rules::validate(old, new),
-        old.map_or_else(Vec::new, |old| validate_placement(old, new)),
-    ]
-    .concat()
+    let mut errors = validation::validate_tenant(old, new);
+    errors.extend(old.map_or_else(Vec::new, |old| validate_placement(old, new)));
+    errors
 }
 
 /// Returns a warning for each property of a pool that its provider does not permit.
