@@ -36,6 +36,7 @@ mod unsupported;
 mod tests;
 
 pub use crate::duration::parse_duration;
+pub use settings::is_values;
 pub use shared::SharedConfig;
 
 use self::objects::ObjectBundle;

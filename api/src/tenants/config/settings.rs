@@ -3,6 +3,12 @@
 
 use crate::compatibility::Impact::{self, Harmless, Lost};
 use crate::suggest::did_you_mean;
+use serde_json::Value;
+
+/// Sections that the values of many other charts have too.
+const COMMON_SECTIONS: [&str; 5] = ["global", "logging", "plugins", "rbac", "telemetry"];
+/// Sections that identify the values of vCluster before 0.20.
+const OLD_SECTIONS: [&str; 4] = ["fallbackHostDns", "isolation", "mapServices", "syncer"];
 
 /// Sections, each with all keys that Hanse or a version of vCluster has in it. The keys of other sections are not
 /// checked.
@@ -260,4 +266,27 @@ pub(super) fn correct(section: &str, key: &str) -> Option<String> {
     let (_, keys) = KEYS.iter().find(|(path, _)| *path == section)?;
     let keys = Vec::from_iter(keys.split(' '));
     (!keys.contains(&key)).then(|| did_you_mean(key, &keys).unwrap_or_else(|| "check its name and indentation".into()))
+}
+
+/// Returns true if a document looks like the values of the vCluster chart, of any version.
+pub fn is_values(document: &Value) -> bool {
+    let Some(sections) = document.as_object() else {
+        return false;
+    };
+
+    let has_known_setting = sections.iter().any(|(section, settings)| {
+        let mut settings = settings.as_object().into_iter().flatten();
+        settings.any(|(key, _)| is_known(section, key))
+    });
+    let has_known_sections_only = sections.keys().all(|section| is_known("", section));
+    let has_own_section = sections
+        .keys()
+        .any(|section| !COMMON_SECTIONS.contains(&section.as_str()));
+    let is_old = OLD_SECTIONS.iter().any(|section| sections.contains_key(*section));
+    has_known_setting || (has_known_sections_only && has_own_section) || is_old
+}
+
+fn is_known(section: &str, key: &str) -> bool {
+    let found = KEYS.iter().find(|(path, _)| *path == section);
+    found.is_some_and(|(_, keys)| keys.split(' ').any(|known| known == key))
 }

@@ -1,12 +1,13 @@
 //! Checks manifests with the rules of admission that need no installation.
 
+use super::documents::{Document, VALUES_KIND};
 use hanse_api::access::{Project, ProjectSecret, cluster_access, project, secret, user};
 use hanse_api::apps::app::App;
 use hanse_api::apps::validation::{validate_app, validate_instance};
 use hanse_api::compatibility::{Finding, Impact, fields};
 use hanse_api::fleet::intent::Runtime;
 use hanse_api::fleet::{Cluster, cluster};
-use hanse_api::kinds::{self, KindName, LOFT_GROUP, PLATFORM_NAMESPACE, STORAGE_GROUP};
+use hanse_api::kinds::{self, KindName, LOFT_GROUP, PLATFORM_NAMESPACE};
 use hanse_api::meta::{HasSpec, Object};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::validation::{validate_claim, validate_profile, validate_provider};
@@ -17,58 +18,12 @@ use hanse_api::tenants::virtual_cluster_instance::{self as tenant, definition, r
 use hanse_api::tenants::{
     Definition, InstanceKind, VirtualClusterInstance, VirtualClusterTemplate, external, instance_metadata, sleep, space,
 };
-use hanse_api::{Cause, json, yaml};
+use hanse_api::{Cause, json};
 use hanse_template::trial::{self, Audience};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
-
-/// What a report calls a file with the values of the vCluster chart.
-const VALUES_KIND: &str = "vcluster.yaml";
-/// Keys by which such a file is recognized if it has another name.
-const VALUES_KEYS: [&str; 4] = ["/controlPlane", "/privateNodes", "/sync/toHost", "/sync/fromHost"];
-
-/// An object of vCluster Platform, a `vcluster.yaml`, or a file that seems to contain one but cannot be parsed.
-pub(super) struct Document {
-    file: String,
-    content: Result<Value, String>,
-}
-
-impl Document {
-    /// Returns the documents in a file that concern vCluster Platform.
-    pub(super) fn parse(file: &str, text: &str, max_bytes: usize) -> Vec<Self> {
-        let is_values_file = file.ends_with(VALUES_KIND);
-        let contents = match yaml::parse(text, max_bytes) {
-            Ok(documents) => documents.into_iter().flat_map(items).map(Ok).collect(),
-            Err(error) => vec![Err(error.0)],
-        };
-        let is_relevant = |content: &Result<Value, String>| match content {
-            Ok(object) => match object["apiVersion"].as_str().and_then(|text| text.split_once('/')) {
-                Some((group, _)) => [LOFT_GROUP, STORAGE_GROUP].contains(&group),
-                None => {
-                    object["kind"].is_null()
-                        && (is_values_file || VALUES_KEYS.iter().any(|key| object.pointer(key).is_some()))
-                }
-            },
-            Err(_) => is_values_file || text.len() > max_bytes || text.contains(".loft.sh/v1"),
-        };
-        let document = |content| Self {
-            file: file.to_owned(),
-            content,
-        };
-        contents.into_iter().filter(is_relevant).map(document).collect()
-    }
-}
-
-/// Returns the items of a list, or else the document itself.
-fn items(mut document: Value) -> Vec<Value> {
-    let is_list = document["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
-    match document.get_mut("items") {
-        Some(Value::Array(items)) if is_list => std::mem::take(items),
-        _ => vec![document],
-    }
-}
 
 /// The result for one document.
 #[derive(Debug, Serialize)]
@@ -340,6 +295,12 @@ mod tests {
     use super::*;
     use Impact::{Harmless, Lost, Rejected, Unknown};
 
+    fn parse(text: &str) -> Vec<Document> {
+        let mut found = super::super::documents::Manifests::default();
+        found.add(std::path::Path::new("all.yaml"), text);
+        found.documents
+    }
+
     const MANIFESTS: &str = r#"
 apiVersion: management.loft.sh/v1
 kind: VirtualClusterTemplate
@@ -370,7 +331,7 @@ controlPlane: {statefulset: {replicas: 3}}
 
     #[test]
     fn each_object_gets_its_most_serious_finding_under_the_chosen_runtime() {
-        let documents = Document::parse("all.yaml", MANIFESTS, MANIFESTS.len());
+        let documents = parse(MANIFESTS);
         let checked = check(&documents, Runtime::Process);
         let first = |own: &Checked| {
             own.findings
@@ -405,7 +366,7 @@ controlPlane: {statefulset: {replicas: 3}}
         ] {
             let head = "apiVersion: management.loft.sh/v1\nmetadata: {name: a}";
             let text = format!("{head}\nkind: Project\nspec: {spec}\n---\n{head}\nkind: {other_kind}\n");
-            let documents = Document::parse("all.yaml", &text, text.len());
+            let documents = parse(&text);
             assert_eq!(check(&documents, Runtime::Process)[0].impact, expected, "{text}");
         }
     }

@@ -1,8 +1,10 @@
 //! `hanse migrate`: the move from vCluster Platform (docs/guides/migrate-from-vcluster-platform.md).
 
 mod check;
+mod documents;
 
-use self::check::{Checked, Document};
+use self::check::Checked;
+use self::documents::{Manifests, Skipped};
 use crate::app::App;
 use crate::flags::OutputArgs;
 use crate::output::Format;
@@ -12,14 +14,7 @@ use clap::{Args, Subcommand};
 use hanse_api::compatibility::Impact;
 use hanse_api::fleet::intent::Runtime;
 use hanse_local::error::{Error, Result};
-use std::fs;
-use std::io::Read;
-use std::path::{Path, PathBuf};
-
-/// Maximum size of a file in bytes.
-const MAX_FILE_BYTES: usize = 16 << 20;
-/// Maximum number of files that are read.
-const MAX_FILES: usize = 20_000;
+use std::path::PathBuf;
 
 /// The subcommands of `hanse migrate`.
 #[derive(Debug, Subcommand)]
@@ -57,24 +52,19 @@ fn runtime_named(name: String) -> Runtime {
 
 /// Runs `hanse migrate`.
 pub(crate) fn run(app: &App, MigrateCommand::Check(args): &MigrateCommand) -> Result<()> {
-    let mut documents = Vec::new();
-    for path in files(&args.paths)? {
-        let found = fs::File::open(&path).and_then(|file| read(&path, file));
-        documents.extend(found.map_err(|error| Error::io("read", &path, &error))?);
-    }
-
+    let Manifests { documents, skipped } = Manifests::read(&args.paths)?;
     let checked = check::check(&documents, args.runtime);
+
+    let format = args.output.output;
+    let report = serde_json::json!({ "items": checked, "skipped": skipped });
+    app.output
+        .list(format, &report, &table(&checked, &skipped, format == Format::Wide))?;
     if checked.is_empty() {
         return Err(
             Error::not_found("found no object of vCluster Platform and no vcluster.yaml")
                 .with_hint("render Helm charts and Kustomize overlays into a file first"),
         );
     }
-
-    let format = args.output.output;
-    let report = serde_json::json!({ "items": checked });
-    app.output
-        .list(format, &report, &table(&checked, format == Format::Wide))?;
 
     let count = |impacts: &[Option<Impact>]| checked.iter().filter(|own| impacts.contains(&own.impact)).count();
     let working = count(&[None, Some(Impact::Harmless)]);
@@ -88,46 +78,7 @@ pub(crate) fn run(app: &App, MigrateCommand::Check(args): &MigrateCommand) -> Re
     Ok(())
 }
 
-/// Returns the documents in a file. It stops reading once the file is too large.
-fn read(path: &Path, file: impl Read) -> std::io::Result<Vec<Document>> {
-    let mut bytes = Vec::new();
-    file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes);
-    Ok(Document::parse(&path.display().to_string(), &text, MAX_FILE_BYTES))
-}
-
-/// Returns the files at and below `paths`. Hidden entries and links to directories are skipped.
-fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
-    let (mut directories, mut files): (Vec<PathBuf>, Vec<PathBuf>) = paths.iter().cloned().partition(|p| p.is_dir());
-    while let Some(directory) = directories.pop() {
-        let failed = |error: std::io::Error| Error::io("read", &directory, &error);
-        for entry in fs::read_dir(&directory).map_err(failed)? {
-            let entry = entry.map_err(failed)?;
-            if entry.file_name().to_string_lossy().starts_with('.') {
-                continue;
-            }
-            if entry.file_type().map_err(failed)?.is_dir() {
-                directories.push(entry.path());
-            } else if is_manifest(&entry.path()) {
-                files.push(entry.path());
-            }
-        }
-        if files.len() > MAX_FILES {
-            return Err(Error::usage(format!(
-                "found more than {MAX_FILES} files; name a subdirectory"
-            )));
-        }
-    }
-    files.sort();
-    Ok(files)
-}
-
-fn is_manifest(path: &Path) -> bool {
-    let extension = path.extension().and_then(|extension| extension.to_str());
-    matches!(extension, Some("yaml" | "yml" | "json")) && path.is_file()
-}
-
-fn table(checked: &[Checked], is_wide: bool) -> Table {
+fn table(checked: &[Checked], skipped: &[Skipped], is_wide: bool) -> Table {
     let mut headers = vec!["OBJECT", "RESULT", "DETAILS"];
     if is_wide {
         headers.push("FILE");
@@ -148,17 +99,8 @@ fn table(checked: &[Checked], is_wide: bool) -> Table {
             row(format!("{:?}", finding.impact), details);
         }
     }
-    table
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn endless_file_is_rejected() {
-        let documents = read(Path::new("a.yaml"), std::io::repeat(b' ')).unwrap();
-        let checked = check::check(&documents, Runtime::Process);
-        assert_eq!(checked[0].impact, Some(Impact::Rejected));
+    for Skipped { file, reason } in skipped {
+        table.row(vec![file.clone(), "Skipped".to_owned(), reason.clone(), file.clone()]);
     }
+    table
 }
