@@ -10,11 +10,14 @@ use crate::rendering::{BuiltIns, render, render_unchecked};
 use crate::text::Text;
 use crate::value::{Context, Value};
 use crate::versions::{Selected, parse_version};
+use hanse_api::access::Project;
 use hanse_api::compatibility::{Finding, Impact};
 use hanse_api::fleet::Cluster;
 use hanse_api::fleet::intent::Runtime;
+use hanse_api::fleet::placement::{Rules, runtime_on, runtime_problem};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::config::{MAX_VALUES_BYTES, TenantConfig, admission, helm};
+use hanse_api::tenants::helm_status::{HelmStatus, host_namespace};
 use hanse_api::tenants::virtual_cluster_instance::{self as rules, definition, replace_rendered};
 use hanse_api::tenants::{
     Definition, InstanceKind, Parameter, TemplateRef, TemplateSpec, VirtualClusterInstance, instance_metadata, sleep,
@@ -43,16 +46,16 @@ const HOST_VALUES: [&str; 4] = [
 
 /// The instances that a template is tried for.
 #[derive(Clone, Copy, Debug)]
-pub struct Audience {
+pub struct Audience<'a> {
     /// Their kind.
     pub kind: InstanceKind,
-    /// Their runtime, if it is known.
-    pub runtime: Option<Runtime>,
+    /// The hosts that [`place`] chooses from. Without any, their runtime is unknown.
+    pub hosts: &'a [Cluster],
 }
 
 /// Renders each version of `spec` that `old` does not have, with its defaults. Returns its errors and its fields
 /// without effect. `spec` must have passed [`crate::validate`].
-pub fn check(old: Option<&TemplateSpec>, spec: &TemplateSpec, audience: Audience) -> Vec<Finding> {
+pub fn check(old: Option<&TemplateSpec>, spec: &TemplateSpec, audience: Audience<'_>) -> Vec<Finding> {
     let known = old.map(versions).unwrap_or_default();
     let mut added = versions(spec);
     added.retain(|(_, selected)| known.iter().all(|(_, other)| other != selected));
@@ -87,7 +90,7 @@ fn versions(spec: &TemplateSpec) -> Vec<(String, Selected<'_>)> {
     all
 }
 
-fn check_version(selected: Selected<'_>, audience: Audience) -> Vec<Finding> {
+fn check_version(selected: Selected<'_>, audience: Audience<'_>) -> Vec<Finding> {
     let text = actions(selected.definition);
     let reads_unknown = text.contains("clusterAnnotations") || text.contains("clusterRegion");
     let lacks_values = selected.parameters.iter().any(is_unknown) || reads_unknown;
@@ -232,19 +235,62 @@ fn render_stand_in(selected: Selected<'_>, actions: &str, round: usize) -> Resul
 }
 
 /// Returns an instance whose template has given it this definition.
-fn instance(rendered: Definition, audience: Audience) -> VirtualClusterInstance {
+fn instance(rendered: Definition, audience: Audience<'_>) -> VirtualClusterInstance {
     let mut instance =
         VirtualClusterInstance::new(audience.kind.instances(), "p-example", "example", Default::default());
     instance.spec.template_ref = Some(TemplateRef {
         name: "example".into(),
         ..TemplateRef::default()
     });
-    instance.status.runtime = audience.runtime;
-    instance.status.helm = (audience.runtime == Some(Runtime::Helm)).then(Box::default);
 
     instance_metadata::apply(&mut instance, Definition::empty(), &rendered);
     replace_rendered(&mut instance, rendered);
+    place(&mut instance, audience.hosts);
     instance
+}
+
+/// Gives a new tenant cluster the runtime that placement would choose on the first of `hosts` that can take it. If none
+/// can, it gets that of the first host, and the result is the reason and the remedy.
+pub fn place(tenant: &mut VirtualClusterInstance, hosts: &[Cluster]) -> Option<(&'static str, &'static str)> {
+    if hosts.is_empty() || InstanceKind::of(tenant) == InstanceKind::Space {
+        return None;
+    }
+
+    let config = TenantConfig::of(tenant);
+    let project = Project::default();
+    let rules = Rules {
+        standby: tenant.spec.settings.standby.unwrap_or_default(),
+        ..Rules::default()
+    };
+    let is_simulated = matches!(tenant.spec.settings.simulated_nodes, Some(1..));
+    let problem_on = |host: &Cluster| runtime_problem(host, tenant, &config, &project, &rules, is_simulated);
+
+    let host = hosts.iter().find(|host| problem_on(host).is_none()).or(hosts.first())?;
+    let problem = problem_on(host);
+    let runtime = runtime_on(host, tenant, &config);
+
+    tenant.status.runtime = Some(runtime);
+    if runtime == Runtime::Helm {
+        tenant.status.helm = Some(Box::new(HelmStatus {
+            namespace: host_namespace(&tenant.metadata, |_| false),
+            ..HelmStatus::default()
+        }));
+    }
+    problem
+}
+
+/// Returns an instance of each version of `spec` that can be rendered with its defaults and with stand-ins.
+pub fn examples(spec: &TemplateSpec, audience: Audience<'_>) -> Vec<VirtualClusterInstance> {
+    let mut all = versions(spec);
+    all.sort_by_key(|(_, selected)| std::cmp::Reverse(parse_version(selected.version)));
+
+    let mut instances = Vec::new();
+    for (_, selected) in all.into_iter().take(MAX_VERSIONS) {
+        if let Ok(rendered) = render_stand_in(selected, &actions(selected.definition), STAND_INS.len() - 1) {
+            instances.push(instance(rendered, audience));
+        }
+    }
+    instances
 }
 
 /// Returns the path of a field of `instance`, relative to its definition.
@@ -324,7 +370,7 @@ pub fn render_unplaced(
     let is_valid = |result: &Result<Definition, TemplateError>| {
         let audience = Audience {
             kind: InstanceKind::of(tenant),
-            runtime: None,
+            hosts: &[],
         };
         result
             .as_ref()

@@ -6,9 +6,9 @@ use hanse_api::compatibility::{Finding, Impact};
 use hanse_api::tenants::InstanceKind;
 use serde_json::{Value, json};
 
-const TENANTS: Audience = Audience {
+const TENANTS: Audience<'static> = Audience {
     kind: InstanceKind::Tenant,
-    runtime: None,
+    hosts: &[],
 };
 
 fn values(text: &str) -> Value {

@@ -1,24 +1,33 @@
-//! Checks manifests with the rules of admission that need no installation.
+//! Checks manifests with the rules of admission and placement that need no installation.
 
-use super::documents::{Document, VALUES_KIND};
-use hanse_api::access::{Project, ProjectSecret, cluster_access, project, secret, user};
+#[cfg(test)]
+mod tests;
+
+use super::documents::{Document, VALUES_KIND, group_of};
+use super::installation::{Installation, MissingVersion, host_steps};
+use hanse_api::access::{OidcClient, Project, ProjectSecret, cluster_access, oidc, user};
 use hanse_api::apps::app::App;
 use hanse_api::apps::validation::{validate_app, validate_instance};
 use hanse_api::compatibility::{Finding, Impact, fields};
 use hanse_api::fleet::intent::Runtime;
 use hanse_api::fleet::{Cluster, cluster};
-use hanse_api::kinds::{self, KindName, LOFT_GROUP, PLATFORM_NAMESPACE};
+use hanse_api::kinds::{self, KindName, LOFT_GROUP, PLATFORM_NAMESPACE, STORAGE_GROUP};
 use hanse_api::meta::{HasSpec, Object};
 use hanse_api::name::project_of_namespace;
+use hanse_api::nodes::catalog::split_type_name;
 use hanse_api::nodes::validation::{validate_claim, validate_profile, validate_provider};
 use hanse_api::nodes::{NodeClaim, NodeProvider};
 use hanse_api::schema::{drop_nulls, unknown_fields};
-use hanse_api::tenants::config::{TenantConfig, admission, helm};
-use hanse_api::tenants::virtual_cluster_instance::{self as tenant, definition, replace_rendered, template_name};
+use hanse_api::tenants::config::helm::DEFAULT_CHART_VERSION;
+use hanse_api::tenants::config::{TenantConfig, admission};
+use hanse_api::tenants::virtual_cluster_instance::{definition, definition_path, replace_rendered, template_name};
 use hanse_api::tenants::{
-    Definition, InstanceKind, VirtualClusterInstance, VirtualClusterTemplate, external, instance_metadata, sleep, space,
+    Definition, InstanceKind, TemplateRef, VirtualClusterInstance, VirtualClusterTemplate, external, instance_metadata,
+    sleep, space,
 };
+use hanse_api::validation::{self, access_key};
 use hanse_api::{Cause, json};
+use hanse_template::TemplateError;
 use hanse_template::trial::{self, Audience};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -33,95 +42,154 @@ pub(super) struct Checked {
     pub(super) name: String,
     /// The most serious impact, or `None` if every field works.
     pub(super) impact: Option<Impact>,
-    pub(super) findings: Vec<Finding>,
+    #[serde(flatten)]
+    pub(super) report: Report,
 }
 
-/// Checks each document. Templates, clusters and providers that others refer to are looked up among them.
-pub(super) fn check(documents: &[Document], runtime: Runtime) -> Vec<Checked> {
-    let checker = Checker { documents, runtime };
-    let check_one = |Document { file, content }: &Document| {
-        let object = content.as_ref().unwrap_or(&Value::Null);
-        let kind = object["kind"]
-            .as_str()
-            .unwrap_or(if content.is_ok() { VALUES_KIND } else { "" });
-        let mut findings = match content {
-            Ok(values) if kind == VALUES_KIND => checker.values(values),
-            Ok(object) => checker.object(kind, object),
-            Err(reason) => vec![Finding::new("file", Impact::Rejected, reason)],
-        };
-        Finding::sort(&mut findings);
-        Checked {
-            file: file.clone(),
-            kind: kind.to_owned(),
-            name: object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
-            impact: findings.first().map(|finding| finding.impact),
-            findings,
+/// What is known about an object.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Report {
+    pub(super) findings: Vec<Finding>,
+    /// What must be done before it works in a new installation.
+    pub(super) steps: Vec<String>,
+    /// The runtime of a tenant cluster, or those of a template's versions.
+    pub(super) runtimes: Vec<Runtime>,
+    #[serde(skip)]
+    missing_versions: Vec<MissingVersion>,
+}
+
+impl Report {
+    fn reject(&mut self, errors: impl IntoIterator<Item = Cause>) {
+        extend_unique(&mut self.findings, errors.into_iter().map(Finding::from));
+    }
+
+    fn rejections(&self) -> impl Iterator<Item = &Finding> {
+        let findings = self.findings.iter();
+        findings.filter(|finding| finding.impact == Impact::Rejected)
+    }
+}
+
+fn extend_unique<T: PartialEq>(list: &mut Vec<T>, items: impl IntoIterator<Item = T>) {
+    for item in items {
+        if !list.contains(&item) {
+            list.push(item);
         }
+    }
+}
+
+/// Checks each document. Templates, projects, clusters and providers that others refer to are looked up among them.
+pub(super) fn check(documents: &[Document], installation: &Installation) -> Vec<Checked> {
+    let checker = Checker {
+        documents,
+        installation,
     };
-    documents.iter().map(check_one).collect()
+    let mut checked = Vec::from_iter(documents.iter().map(|document| checker.document(document)));
+
+    let all = Vec::from_iter(checked.iter().flat_map(|own| own.report.missing_versions.clone()));
+    for Checked { report, .. } in &mut checked {
+        for missing in &report.missing_versions {
+            report.steps.push(installation.version_step(*missing, &all));
+        }
+    }
+    checked
 }
 
 struct Checker<'a> {
     documents: &'a [Document],
-    runtime: Runtime,
+    installation: &'a Installation,
 }
 
-fn rejected(errors: Vec<Cause>) -> Vec<Finding> {
-    errors.into_iter().map(Finding::from).collect()
+fn rejected(errors: Vec<Cause>) -> Report {
+    let mut report = Report::default();
+    report.reject(errors);
+    report
+}
+
+fn refuse(field: &str, reason: &str) -> Report {
+    rejected(vec![Cause::invalid(field, reason)])
 }
 
 /// Checks `object` against the schema of its kind, and then with `validate`.
-fn typed<T: DeserializeOwned + HasSpec>(
-    kind: &KindName,
-    object: &Value,
-    validate: impl FnOnce(T) -> Vec<Finding>,
-) -> Vec<Finding> {
-    let mut spec = T::spec_schema();
-    fields::extend_schema(kind, &mut spec);
-    let mut findings = rejected(unknown_fields(&spec, &object["spec"], "spec"));
-    findings.extend(fields::findings(kind, object));
-
+fn typed<T: DeserializeOwned + HasSpec>(kind: &KindName, object: &Value, validate: impl FnOnce(T) -> Report) -> Report {
     let mut written = serde_json::json!({ "kind": kind.kind, "metadata": object["metadata"], "spec": object["spec"] });
     drop_nulls(&mut written);
-    match json::decode(&written) {
-        Ok(decoded) => findings.extend(validate(decoded)),
-        Err(error) => findings.push(Finding::new(error.path, Impact::Rejected, &error.message)),
-    }
-    findings
+    let mut report = match json::decode(&written) {
+        Ok(decoded) => validate(decoded),
+        Err(error) => refuse(&error.path, &error.message),
+    };
+
+    let mut spec = T::spec_schema();
+    fields::extend_schema(kind, &mut spec);
+    report.reject(unknown_fields(&spec, &object["spec"], "spec"));
+    report.reject(validation::validate_metadata(&written));
+    report.reject(check_namespace(kind, object));
+    report.findings.extend(fields::findings(kind, object));
+    report
 }
 
-fn check_namespace(kind: &KindName, object: &Value) -> Option<Finding> {
+fn check_namespace(kind: &KindName, object: &Value) -> Option<Cause> {
     let namespace = object["metadata"]["namespace"].as_str().filter(|_| kind.namespaced)?;
-    let (is_valid, expected) = if *kind == kinds::SHARED_SECRETS {
-        (namespace == PLATFORM_NAMESPACE, PLATFORM_NAMESPACE)
+    let expected = if *kind == kinds::SHARED_SECRETS {
+        (namespace != PLATFORM_NAMESPACE).then_some(PLATFORM_NAMESPACE)?
+    } else if project_of_namespace(namespace).is_some() {
+        return None;
     } else {
-        (
-            project_of_namespace(namespace).is_some(),
-            "p- and the name of a project",
-        )
+        let renamed = namespace
+            .strip_prefix("loft-")
+            .filter(|rest| project_of_namespace(rest).is_some());
+        renamed.unwrap_or("p- and the name of a project")
     };
-    (!is_valid).then(|| Finding::new("metadata.namespace", Impact::Rejected, &format!("must be {expected}")))
+    Some(Cause::invalid("metadata.namespace", format!("must be {expected}")))
+}
+
+fn check_access_key(object: &Value) -> Report {
+    let mut report = rejected(Vec::from_iter(access_key::find_unsupported_field(object)));
+    report.reject(access_key::key_type(object["spec"]["type"].as_str().unwrap_or_default()).err());
+
+    let step = "give its users a new secret, which is shown only when the key is created, as by `hanse key create`";
+    report.steps.push(step.to_owned());
+    report
 }
 
 impl Checker<'_> {
-    fn object(&self, name: &str, object: &Value) -> Vec<Finding> {
-        let refuse = |reason: &str| vec![Finding::new("kind", Impact::Rejected, reason)];
+    fn document(&self, Document { file, content }: &Document) -> Checked {
+        let object = content.as_ref().unwrap_or(&Value::Null);
+        let kind = object["kind"]
+            .as_str()
+            .unwrap_or(if content.is_ok() { VALUES_KIND } else { "" });
+        let mut report = match content {
+            Ok(values) if kind == VALUES_KIND => self.values(values),
+            Ok(object) => self.object(kind, object),
+            Err(reason) => refuse("file", reason),
+        };
+
+        Finding::sort(&mut report.findings);
+        Checked {
+            file: file.clone(),
+            kind: kind.to_owned(),
+            name: object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
+            impact: report.findings.first().map(|finding| finding.impact),
+            report,
+        }
+    }
+
+    fn object(&self, name: &str, object: &Value) -> Report {
         let Some(kind) = kinds::ALL
             .iter()
             .find(|kind| kind.group == LOFT_GROUP && kind.kind == name)
         else {
-            return refuse("Hanse does not have this kind");
+            return refuse("kind", "Hanse does not have this kind");
         };
 
-        let mut findings = match name {
+        let mut report = match name {
             "VirtualClusterInstance" | "SpaceInstance" => typed(kind, object, |own| self.instance(own)),
             "VirtualClusterTemplate" => typed(kind, object, |own| self.template(&own, InstanceKind::Tenant)),
             "SpaceTemplate" => typed(kind, object, |own| self.template(&own, InstanceKind::Space)),
             "Project" => typed(kind, object, |own: Project| {
                 let argo_cd = own.spec.argo_cd.if_enabled().map(|spec| spec.validate());
-                let mut findings = rejected([project::validate(&own), argo_cd.unwrap_or_default()].concat());
-                findings.extend(self.unlisted_node_types(&own));
-                findings
+                let mut report = rejected([validation::validate_project(&own), argo_cd.unwrap_or_default()].concat());
+                report.findings.extend(self.unlisted_node_types(&own));
+                report
             }),
             "App" => typed(kind, object, |own: App| {
                 let mut errors = validate_app(&own.spec);
@@ -131,29 +199,39 @@ impl Checker<'_> {
             "AppInstance" => typed(kind, object, |own| rejected(validate_instance(None, &own))),
             "Cluster" => typed(kind, object, |own| rejected(cluster::validate(&own))),
             "ClusterAccess" => typed(kind, object, |own| rejected(cluster_access::validate(&own))),
-            "ClusterRoleTemplate" => typed(kind, object, |_: user::ClusterRoleTemplate| Vec::new()),
+            "ClusterRoleTemplate" => typed(kind, object, |_: user::ClusterRoleTemplate| Report::default()),
             "User" => typed(kind, object, |own| rejected(user::validate_user(&own))),
             "Team" => typed(kind, object, |own| rejected(user::validate_team(&own))),
-            "ProjectSecret" | "SharedSecret" => {
-                typed(kind, object, |own: ProjectSecret| rejected(secret::validate(&own.spec)))
-            }
+            "ProjectSecret" => typed(kind, object, |own: ProjectSecret| {
+                rejected(validation::validate_secret(&own.spec, 0))
+            }),
+            "SharedSecret" => typed(kind, object, |own: ProjectSecret| {
+                rejected(validation::validate_secret(&own.spec, validation::MAX_PROJECTS))
+            }),
             "NodeProvider" => typed(kind, object, |own| rejected(validate_provider(None, &own))),
             "NodeProfile" => typed(kind, object, |own| rejected(validate_profile(&own))),
             "NodeClaim" => typed(kind, object, |mut own: NodeClaim| {
                 if own.spec.provider_ref.is_empty() {
-                    own.spec.provider_ref = own.spec.type_ref.split('.').next().unwrap_or_default().to_owned();
+                    let (provider, _) = split_type_name(&own.spec.type_ref).unwrap_or_default();
+                    own.spec.provider_ref = provider.to_owned();
                 }
                 rejected(validate_claim(None, &own))
             }),
-            "OIDCClient" => typed(kind, object, |own| {
-                rejected(hanse_api::access::oidc::validate_client(&own))
+            "OIDCClient" => typed(kind, object, |mut own: OidcClient| {
+                oidc::prepare_client(None, &mut own);
+                rejected(oidc::validate_client(&own))
             }),
-            "AccessKey" | "OwnedAccessKey" => refuse("keys are not imported; create new ones with `hanse key create`"),
-            _ => refuse("only the server writes this kind; leave it out"),
+            "AccessKey" | "OwnedAccessKey" => check_access_key(object),
+            _ => return refuse("kind", "only the server writes this kind; leave it out"),
         };
 
-        findings.extend(check_namespace(kind, object));
-        findings
+        let is_key = *kind == kinds::ACCESS_KEYS;
+        let in_storage_group = group_of(object) == Some(STORAGE_GROUP);
+        if in_storage_group != is_key && !kinds::STORAGE_ALIASES.contains(kind) {
+            let group = if is_key { STORAGE_GROUP } else { LOFT_GROUP };
+            report.reject([Cause::invalid("apiVersion", format!("must be {group}/v1"))]);
+        }
+        report
     }
 
     /// Reports a project that relies on vCluster Platform to allow all node types if it lists none.
@@ -188,186 +266,234 @@ impl Checker<'_> {
             .collect()
     }
 
-    fn template(&self, template: &VirtualClusterTemplate, kind: InstanceKind) -> Vec<Finding> {
-        let errors = [
-            template.spec.rollout.validate(),
-            hanse_template::validate(&template.spec),
-        ]
-        .concat();
-        let runtime = Some(self.runtime);
-        if errors.is_empty() {
-            trial::check(None, &template.spec, Audience { kind, runtime })
-        } else {
-            rejected(errors)
-        }
+    fn find<S, T>(&self, kind: &KindName, name: &str) -> Option<Object<S, T>>
+    where
+        Object<S, T>: DeserializeOwned,
+    {
+        let all: Vec<Object<S, T>> = self.all(kind);
+        all.into_iter().find(|object| object.metadata.name == name)
     }
 
-    /// Checks a `vcluster.yaml` as the definition of a tenant cluster.
-    fn values(&self, values: &Value) -> Vec<Finding> {
-        let mut instance = VirtualClusterInstance::default();
-        instance.metadata.name = "example".to_owned();
-        instance.spec.template = Some(Box::new(Definition::with_values(values.to_string())));
-
-        let mut findings = self.instance(instance);
-        for finding in &mut findings {
-            let inner = finding.field.strip_prefix("spec.template.helmRelease.values[");
-            if let Some(path) = inner.and_then(|rest| rest.strip_suffix(']')) {
-                finding.field = path.to_owned();
-            }
-        }
-        findings
-    }
-
-    fn instance(&self, mut instance: VirtualClusterInstance) -> Vec<Finding> {
-        instance.spec.settings.take_annotations(&mut instance.metadata);
-        let mut errors = self.render(&mut instance);
-        let defined = definition(&instance).clone();
-        instance_metadata::apply(&mut instance, Definition::empty(), &defined);
-        for error in instance_metadata::validate_settings(&defined) {
-            let field = format!("{}.{}", admission::definition_path(&instance), error.field);
-            errors.push(Cause { field, ..error });
-        }
-
-        let kind = InstanceKind::of(&instance).instances();
-        errors.extend(hanse_api::annotations::validate(kind, &instance.metadata.annotations));
-
-        let config = TenantConfig::of(&instance);
-        errors.extend(sleep::validate_annotations(&BTreeMap::new(), &instance, || {
-            config.sleep.clone()
-        }));
-
-        if InstanceKind::of(&instance) == InstanceKind::Space {
-            return rejected([errors, space::validate(None, &instance)].concat());
-        }
-
-        errors.extend([tenant::validate(&instance), external::validate(&instance)].concat());
-        if external::is_external(&instance) {
+    fn template(&self, template: &VirtualClusterTemplate, kind: InstanceKind) -> Report {
+        let mut errors = match kind {
+            InstanceKind::Tenant => template.spec.rollout.validate(),
+            InstanceKind::Space => validation::validate_space_template(template),
+        };
+        errors.extend(hanse_template::validate(&template.spec));
+        if !errors.is_empty() {
             return rejected(errors);
         }
 
-        instance.status.runtime = Some(self.runtime);
-        errors.extend(match self.runtime {
-            Runtime::Process | Runtime::Pod => admission::validate(None, &instance),
-            Runtime::Helm => {
-                instance.status.helm = Some(Box::default());
-                helm::resolve(&instance, &config, "").err().unwrap_or_default()
-            }
-        });
-
-        let mut findings = admission::findings(&instance);
-        // These are reported for the template.
-        findings.retain(|finding| !finding.field.starts_with("status."));
-        let providers: Vec<NodeProvider> = self.all(&kinds::NODE_PROVIDERS);
-        let mut all = rejected(errors);
-        all.extend(findings);
-        all.extend(admission::property_findings(&instance, &providers));
-        all
+        let hosts = &self.installation.hosts;
+        let audience = Audience { kind, hosts };
+        let mut report = Report {
+            findings: trial::check(None, &template.spec, audience),
+            ..Report::default()
+        };
+        for example in trial::examples(&template.spec, audience) {
+            self.add_needs(&mut report, &example);
+        }
+        report
     }
 
-    /// Gives `instance` the definition of its template, if that is among the documents. Returns the errors.
-    fn render(&self, instance: &mut VirtualClusterInstance) -> Vec<Cause> {
-        let templates: Vec<VirtualClusterTemplate> = self.all(InstanceKind::of(instance).templates());
-        let template = templates.iter().find(|own| Some(own.name()) == template_name(instance));
-        let Some(template) = template else { return Vec::new() };
+    /// Adds what a placed tenant cluster needs of the installation.
+    fn add_needs(&self, report: &mut Report, tenant: &VirtualClusterInstance) {
+        extend_unique(&mut report.runtimes, tenant.status.runtime);
+        extend_unique(&mut report.steps, host_steps(tenant));
+        extend_unique(&mut report.missing_versions, self.installation.missing_version(tenant));
+    }
 
-        let selected = match hanse_template::select(&template.spec, hanse_template::update::pattern(instance)) {
-            Ok(selected) => selected,
-            Err(error) => return error.causes,
+    /// Checks a `vcluster.yaml` as the definition of a tenant cluster, or of its template if it needs one.
+    fn values(&self, values: &Value) -> Report {
+        let defined = Definition::with_values(values.to_string());
+        let mut inline = VirtualClusterInstance::default();
+        "example".clone_into(&mut inline.metadata.name);
+
+        let mut templated = inline.clone();
+        templated.spec.template_ref = Some(TemplateRef {
+            name: "example".to_owned(),
+            ..TemplateRef::default()
+        });
+        replace_rendered(&mut templated, defined.clone());
+        inline.spec.template = Some(Box::new(defined));
+
+        let [inline, mut report] = [inline, templated].map(|instance| {
+            let prefix = format!("{}.helmRelease.values[", definition_path(&instance));
+            let mut report = self.rendered_instance(instance);
+            for finding in &mut report.findings {
+                if let Some(path) = finding
+                    .field
+                    .strip_prefix(&prefix)
+                    .and_then(|rest| rest.strip_suffix(']'))
+                {
+                    finding.field = path.to_owned();
+                }
+            }
+            report
+        });
+
+        if report.rejections().next().is_none()
+            && let Some(Finding { field, .. }) = inline.rejections().next()
+        {
+            let step = format!("put it into a VirtualClusterTemplate, because only a template may set {field}");
+            report.steps.insert(0, step);
+        }
+        report
+    }
+
+    fn instance(&self, mut instance: VirtualClusterInstance) -> Report {
+        instance.spec.settings.take_annotations(&mut instance.metadata);
+        let mut errors = validation::validate_template_fields(&instance);
+        errors.extend(self.check_project(&instance));
+
+        let Some(template) = template_name(&instance).map(str::to_owned) else {
+            let mut report = self.rendered_instance(instance);
+            report.reject(errors);
+            return report;
         };
+
+        let rendering = self.render_for_runtime(&mut instance, &template);
+        let rendered_path = definition_path(&instance);
+        let mut report = self.rendered_instance(instance);
+        report.reject(errors);
+        for finding in &mut report.findings {
+            if let Some(rest) = finding.field.strip_prefix(rendered_path) {
+                finding.field = format!("spec.templateRef[{template}]{rest}");
+            }
+        }
+
+        if let Err(failure) = rendering {
+            report.runtimes.clear();
+            match failure {
+                NotRendered::Invalid(errors) => report.reject(errors),
+                NotRendered::Lacks(input) => report.steps.push(format!("check it again together with {input}")),
+            }
+        }
+        report
+    }
+
+    /// Returns the template and the cluster that the project of `instance` does not allow, if it is among the files.
+    fn check_project(&self, instance: &VirtualClusterInstance) -> Vec<Cause> {
+        let name = project_of_namespace(instance.namespace());
+        let project: Option<Project> = name.and_then(|name| self.find(&kinds::PROJECTS, name));
+        let Some(project) = project else { return Vec::new() };
+
+        let mut errors = Vec::new();
+        let kind = InstanceKind::of(instance);
+        if template_name(instance).is_some_and(|template| !project.spec.allows_template(kind, template)) {
+            let message = "its project does not allow it; add it to the project's spec.allowedTemplates";
+            errors.push(Cause::forbidden("spec.templateRef.name", message));
+        }
+        let cluster = &instance.spec.cluster_ref.cluster;
+        if !cluster.is_empty() && !project.spec.allows_cluster(cluster) {
+            let message = "its project does not allow it; add it to the project's spec.allowedClusters";
+            errors.push(Cause::forbidden("spec.clusterRef.cluster", message));
+        }
+        errors
+    }
+
+    /// Checks a tenant cluster or a space that has its definition.
+    fn rendered_instance(&self, mut instance: VirtualClusterInstance) -> Report {
+        let defined = definition(&instance).clone();
+        instance_metadata::apply(&mut instance, Definition::empty(), &defined);
+        let config = TenantConfig::of(&instance);
+        let path = definition_path(&instance);
+        let in_definition = |error: Cause| Cause {
+            field: format!("{path}.{}", error.field),
+            ..error
+        };
+
+        let mut report = Report::default();
+        report.reject(
+            instance_metadata::validate_settings(&defined)
+                .into_iter()
+                .map(in_definition),
+        );
+        let kind = InstanceKind::of(&instance);
+        report.reject(hanse_api::annotations::validate(
+            kind.instances(),
+            &instance.metadata.annotations,
+        ));
+        report.reject(sleep::validate_annotations(&BTreeMap::new(), &instance, || {
+            config.sleep.clone()
+        }));
+        if kind == InstanceKind::Space {
+            report.reject(space::validate(None, &instance));
+            return report;
+        }
+
+        report.reject(validation::validate_tenant(None, &instance));
+        if external::is_external(&instance) {
+            return report;
+        }
+
+        let problem = trial::place(&mut instance, &self.installation.hosts);
+        report.reject(config.errors.iter().cloned().map(in_definition));
+        if instance.status.helm.is_some() {
+            report.reject(validation::validate_release(&instance, DEFAULT_CHART_VERSION));
+        }
+        if let Some((reason, remedy)) = problem.filter(|_| report.findings.is_empty()) {
+            let message = format!("no host could start it, because {reason}; {remedy}");
+            report.reject([Cause::invalid("placement", message)]);
+        }
+
+        // An error says more than the finding for the same field.
+        let mut findings = admission::findings(&instance);
+        findings.retain(|finding| report.findings.iter().all(|error| error.field != finding.field));
+        report.findings.extend(findings);
+        let providers: Vec<NodeProvider> = self.all(&kinds::NODE_PROVIDERS);
+        report
+            .findings
+            .extend(admission::property_findings(&instance, &providers));
+
+        self.add_needs(&mut report, &instance);
+        report
+    }
+
+    /// Gives `instance` the definition of its template. Like the server, it renders again once the runtime is known,
+    /// because that decides what a parameter may change.
+    fn render_for_runtime(&self, instance: &mut VirtualClusterInstance, name: &str) -> Result<(), NotRendered> {
+        let template: Option<VirtualClusterTemplate> = self.find(InstanceKind::of(instance).templates(), name);
+        let template = template.ok_or_else(|| NotRendered::Lacks(format!("its template {name}")))?;
+        let rendered = self.render(instance, &template)?;
+        replace_rendered(instance, rendered);
+
+        let mut placed = instance.clone();
+        trial::place(&mut placed, &self.installation.hosts);
+        self.render(&placed, &template).map(drop)
+    }
+
+    fn render(
+        &self,
+        instance: &VirtualClusterInstance,
+        template: &VirtualClusterTemplate,
+    ) -> Result<Definition, NotRendered> {
+        let invalid = |error: TemplateError| {
+            if error.causes.is_empty() {
+                return NotRendered::Invalid(vec![Cause::invalid("spec.templateRef", error.message)]);
+            }
+            NotRendered::Invalid(error.causes)
+        };
+        let pattern = hanse_template::update::pattern(instance);
+        let selected = hanse_template::select(&template.spec, pattern).map_err(invalid)?;
 
         let mut hosts: Vec<Cluster> = self.all(&kinds::CLUSTERS);
         let named = &instance.spec.cluster_ref.cluster;
         hosts.retain(|host| named.is_empty() || host.name() == named);
-        match trial::render_unplaced(selected, instance, &hosts) {
-            Ok(rendered) => drop(replace_rendered(instance, rendered)),
+        trial::render_unplaced(selected, instance, &hosts).map_err(|error| {
             // The annotations of the real host may be all that is missing.
-            Err(error)
-                if trial::reads_host(selected.definition)
-                    && error.causes.iter().all(|c| c.field == "spec.templateRef") => {}
-            Err(error) => return error.causes,
-        }
-        Vec::new()
+            let is_in_template = error.causes.iter().all(|cause| cause.field == "spec.templateRef");
+            if hosts.is_empty() && is_in_template && trial::reads_host(selected.definition) {
+                return NotRendered::Lacks("the Cluster that its template reads".to_owned());
+            }
+            invalid(error)
+        })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use Impact::{Harmless, Lost, Rejected, Unknown};
-
-    fn parse(text: &str) -> Vec<Document> {
-        let mut found = super::super::documents::Manifests::default();
-        found.add(std::path::Path::new("all.yaml"), text);
-        found.documents
-    }
-
-    const MANIFESTS: &str = r#"
-apiVersion: management.loft.sh/v1
-kind: VirtualClusterTemplate
-metadata: {name: web, creationTimestamp: null}
-spec:
-  parameters: [{variable: idle, options: [1h, 7d]}]
-  template:
-    helmRelease:
-      values: |
-        sleep: {auto: {afterInactivity: "{{ .Values.idle }}"}}
-        sync: {toHost: {ingresses: {enabled: true}}}
----
-apiVersion: v1
-kind: List
-items:
-- {apiVersion: v1, kind: ConfigMap, metadata: {name: unrelated}}
-- apiVersion: storage.loft.sh/v1
-  kind: VirtualClusterInstance
-  metadata: {name: shop, namespace: p-web}
-  spec: {templateRef: {name: web}, parameters: "idle: 2h"}
-- {apiVersion: management.loft.sh/v1, kind: Project, metadata: {name: web}, spec: {allowedRunners: [{name: a}]}}
-- {apiVersion: management.loft.sh/v1, kind: Team, metadata: {name: a}, spec: {user: [ann]}}
-- {apiVersion: management.loft.sh/v1, kind: User, metadata: {name: ann}}
-- {apiVersion: management.loft.sh/v1, kind: OSImage, metadata: {name: a}}
----
-controlPlane: {statefulset: {replicas: 3}}
-"#;
-
-    #[test]
-    fn each_object_gets_its_most_serious_finding_under_the_chosen_runtime() {
-        let documents = parse(MANIFESTS);
-        let checked = check(&documents, Runtime::Process);
-        let first = |own: &Checked| {
-            own.findings
-                .first()
-                .map(|finding| (finding.impact, finding.field.clone()))
-        };
-        let expected = [
-            Some((Lost, "spec.template.helmRelease.values[sync.toHost.ingresses]")),
-            Some((Rejected, "spec.parameters[idle]")),
-            Some((Harmless, "spec.allowedRunners")),
-            Some((Rejected, "spec.user")),
-            None,
-            Some((Rejected, "kind")),
-            Some((Unknown, "controlPlane.statefulset")),
-        ];
-        let expected = expected.map(|finding| finding.map(|(impact, field)| (impact, field.to_owned())));
-        assert_eq!(Vec::from_iter(checked.iter().map(first)), expected);
-        assert!(
-            checked[3].findings[0].message.contains("did you mean users"),
-            "{checked:?}"
-        );
-        assert_eq!(check(&documents, Runtime::Helm)[0].findings, []);
-    }
-
-    #[test]
-    fn project_without_node_types_is_reported_if_there_is_a_provider() {
-        for (spec, other_kind, expected) in [
-            ("{}", "NodeProvider", Some(Lost)),
-            ("{}", "User", None),
-            ("{allowedNodeTypes: []}", "NodeProvider", None),
-            ("{allowedNodeTypes: [{name: '*'}]}", "NodeProvider", None),
-        ] {
-            let head = "apiVersion: management.loft.sh/v1\nmetadata: {name: a}";
-            let text = format!("{head}\nkind: Project\nspec: {spec}\n---\n{head}\nkind: {other_kind}\n");
-            let documents = parse(&text);
-            assert_eq!(check(&documents, Runtime::Process)[0].impact, expected, "{text}");
-        }
-    }
+/// Why an instance does not get the definition of its template.
+enum NotRendered {
+    Invalid(Vec<Cause>),
+    /// An object is not among the files.
+    Lacks(String),
 }

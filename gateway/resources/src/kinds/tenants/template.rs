@@ -96,7 +96,7 @@ fn try_out(kind: &KindName, old: &TemplateSpec, new: &TemplateSpec) -> Vec<Findi
     } else {
         InstanceKind::Space
     };
-    trial::check(Some(old), new, Audience { kind, runtime: None })
+    trial::check(Some(old), new, Audience { kind, hosts: &[] })
 }
 
 /// Admits a change of a template of tenant clusters or spaces.
