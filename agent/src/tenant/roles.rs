@@ -1,7 +1,7 @@
 //! Reconciles the roles that the platform's access rules refer to in an API server.
 //!
 //! Each role gets one ClusterRoleBinding, regardless of how many users have the role. The ClusterRole is also created
-//! if a platform administrator has defined it.
+//! if a platform administrator has defined it. A connected cluster also gets the roles that name it, without a binding.
 //!
 //! Managed objects carry a label. A ClusterRole without the label belongs to the cluster and is only bound. Removing
 //! the label from an object stops the agent from modifying it.
@@ -40,17 +40,21 @@ pub struct RoleMarkers {
     pub label: &'static str,
     /// Prefix of the group that is bound to a role. The role's name is appended.
     group_prefix: &'static str,
+    /// True if the roles with [`TenantRole::is_synced`] are created too.
+    has_synced_roles: bool,
 }
 
 /// Markers used in tenant clusters.
 pub const TENANT_MARKERS: RoleMarkers = RoleMarkers {
     label: "hanse.dev/tenant-role",
     group_prefix: GROUP_TENANT_ROLE_PREFIX,
+    has_synced_roles: false,
 };
 /// Markers used in connected clusters.
 pub const CLUSTER_MARKERS: RoleMarkers = RoleMarkers {
     label: LABEL_CLUSTER_ROLE,
     group_prefix: GROUP_CLUSTER_ROLE_PREFIX,
+    has_synced_roles: true,
 };
 
 /// Reconciler for the roles of the connected cluster.
@@ -106,11 +110,14 @@ pub(super) async fn reconcile(
     definitions: &BTreeMap<String, TenantRole>,
 ) -> Result<(), ApplyError> {
     let mut roles = Vec::new();
-    let mut bindings = Vec::new();
-    for name in role_names {
-        if let Some(role) = definitions.get(name) {
+    for (name, role) in definitions {
+        if role_names.contains(name) || (role.is_synced && markers.has_synced_roles) {
             roles.push(managed(markers, cluster_role(name, role)));
         }
+    }
+
+    let mut bindings = Vec::new();
+    for name in role_names {
         let group = format!("{}{name}", markers.group_prefix);
         bindings.push(managed(markers, binding(&group, name)));
     }
@@ -159,6 +166,7 @@ mod tests {
         TenantRole {
             labels: BTreeMap::from([("a".to_owned(), "b".to_owned())]),
             rules: vec![PolicyRule::new(&[verb], &[""], &["pods"])],
+            is_synced: false,
         }
     }
 

@@ -11,6 +11,9 @@ use serde_json::Value;
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
+/// Maximum number of connected clusters that a role names.
+const MAX_ROLE_CLUSTERS: usize = 1000;
+
 /// A user.
 pub type User = Object<UserSpec, ()>;
 /// A team.
@@ -194,6 +197,11 @@ pub struct ClusterRoleTemplateSpec {
     /// projects. If false, the role is created in the tenant clusters whose access rules refer to it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub management: bool,
+    /// Connected clusters in which the role is created as a ClusterRole, without a binding. `*` matches all clusters.
+    /// It has no effect on a role of the management API.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
+    pub clusters: Vec<String>,
     /// Rules of the role.
     pub cluster_role_template: ClusterRoleRules,
     /// Human-readable description.
@@ -252,6 +260,16 @@ impl RoleSelector {
 }
 
 impl ClusterRoleTemplateSpec {
+    /// Returns the entries of `clusters` that have an effect.
+    pub fn synced_clusters(&self) -> &[String] {
+        if self.management { &[] } else { &self.clusters }
+    }
+
+    /// Returns true if the role is created in `cluster` even if no ClusterAccess names it.
+    pub fn is_synced_to(&self, cluster: &str) -> bool {
+        self.synced_clusters().iter().any(|name| name == "*" || name == cluster)
+    }
+
     /// Returns the role's own rules or, for an aggregated role, the rules of the matching roles in `all`. Aggregated
     /// roles are never included, so aggregation does not recurse.
     pub fn effective_rules(&self, all: &[impl Borrow<ClusterRoleTemplate>]) -> Vec<PolicyRule> {
@@ -302,6 +320,24 @@ pub fn validate_team(team: &Team) -> Vec<Cause> {
         ));
     }
     errors.extend(validate_groups("spec.groups", &team.spec.groups));
+    errors
+}
+
+/// Validates a role and returns all errors.
+pub fn validate_role(role: &ClusterRoleTemplate) -> Vec<Cause> {
+    let clusters = &role.spec.clusters;
+    if clusters.len() > MAX_ROLE_CLUSTERS {
+        let message = format!("Too many: must have at most {MAX_ROLE_CLUSTERS} items; use * for all clusters");
+        return vec![Cause::too_many("spec.clusters", message)];
+    }
+
+    let mut errors = Vec::new();
+    for (i, cluster) in clusters.iter().enumerate() {
+        if cluster != "*" && name::check_subdomain(cluster).is_err() {
+            let message = format!("Invalid value: {cluster:?}: must be the name of a connected cluster, or *");
+            errors.push(Cause::invalid(format!("spec.clusters[{i}]"), message));
+        }
+    }
     errors
 }
 

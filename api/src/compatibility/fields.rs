@@ -192,20 +192,12 @@ static SECTIONS: &[Section] = &[
     Section {
         kind: &kinds::CLUSTER_ROLE_TEMPLATES,
         parents: &["spec"],
-        fields: &[
-            field(
-                "clusters",
-                "array",
-                Lost,
-                "the role is not created in connected clusters; create the ClusterRole there",
-            ),
-            field(
-                "localClusterRoleTemplate",
-                "object",
-                Lost,
-                "it is deprecated; move its rules to clusterRoleTemplate",
-            ),
-        ],
+        fields: &[field(
+            "localClusterRoleTemplate",
+            "object",
+            Lost,
+            "it is deprecated; move its rules to clusterRoleTemplate",
+        )],
     },
     Section {
         kind: &kinds::CLUSTER_ROLE_TEMPLATES,
@@ -532,6 +524,12 @@ pub fn findings(kind: &KindName, object: &Value) -> Vec<Finding> {
         entries.retain(|(_, entry)| entry["kind"] == WORKSPACE_TEMPLATE);
         let finding = |(path, _)| Finding::new(path, Harmless, "there are no templates of this kind");
         findings.extend(entries.into_iter().map(finding));
+    } else if *kind == kinds::CLUSTER_ROLE_TEMPLATES {
+        let spec = &object["spec"];
+        if spec["management"] == true && !is_unset(&spec["clusters"]) {
+            let reason = "a management role applies only to the management API";
+            findings.push(Finding::new("spec.clusters", Harmless, reason));
+        }
     }
     findings
 }
@@ -619,6 +617,12 @@ mod tests {
                 &kinds::APPS,
                 json!({ "timeout": "15m", "versions": [{ "timeout": "1h" }] }),
                 vec![("spec.versions[0].timeout", Lost)],
+            ),
+            (&kinds::CLUSTER_ROLE_TEMPLATES, json!({ "clusters": ["*"] }), vec![]),
+            (
+                &kinds::CLUSTER_ROLE_TEMPLATES,
+                json!({ "management": true, "clusters": ["*"] }),
+                vec![("spec.clusters", Harmless)],
             ),
             (&kinds::APPS, json!({ "clusters": ["*"] }), vec![]),
             (

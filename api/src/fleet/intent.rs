@@ -95,6 +95,9 @@ pub struct TenantRole {
     pub labels: BTreeMap<String, String>,
     /// Rules of the ClusterRole.
     pub rules: Vec<PolicyRule>,
+    /// True if the role's `spec.clusters` names this connected cluster. It is then created there even if it is unbound.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_synced: bool,
 }
 
 /// One tenant cluster to run.

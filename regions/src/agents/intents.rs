@@ -7,7 +7,7 @@
 //!
 //! Each tenant lists the roles that its access rules name, and the cluster lists those that `ClusterAccess` objects
 //! grant on it. The rules of these roles come from the `ClusterRoleTemplate` objects of the same names, except for
-//! management roles.
+//! management roles. A role whose `spec.clusters` names the cluster is defined too.
 //!
 //! **Guarantees.** An intent is written when its content or a tenant's key changes, and once by each new holder of the
 //! lease.
@@ -349,17 +349,33 @@ fn cluster_roles(cache: &ManagementCache, cluster: &str, before: &BTreeSet<Strin
     roles
 }
 
-/// Returns the definitions of the roles that the tenants and the cluster refer to. `before` has the previous
-/// definitions.
+/// Returns the roles whose `spec.clusters` names `cluster`. One that cannot be decoded stays as it was `before`.
+fn synced_roles(cache: &ManagementCache, cluster: &str, before: &BTreeMap<String, TenantRole>) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for role in cache.roles.objects().filter(|role| role.spec.is_synced_to(cluster)) {
+        names.insert(role.metadata.name.clone());
+    }
+    for (name, role) in before {
+        if role.is_synced && cache.roles.is_unreadable(&ObjectRef::cluster_scoped(name)) {
+            names.insert(name.clone());
+        }
+    }
+    names
+}
+
+/// Returns the definitions of the roles that the tenants and the cluster refer to, and of the `synced` ones. `before`
+/// has the previous definitions.
 ///
 /// Management roles are excluded, because they apply only to the management API.
 fn role_definitions(
     cache: &ManagementCache,
     tenants: &[TenantIntent],
     own: &BTreeSet<String>,
+    synced: &BTreeSet<String>,
     before: &BTreeMap<String, TenantRole>,
 ) -> BTreeMap<String, TenantRole> {
-    let referenced: BTreeSet<&String> = tenants.iter().flat_map(|tenant| &tenant.roles).chain(own).collect();
+    let of_tenants = tenants.iter().flat_map(|tenant| &tenant.roles);
+    let referenced: BTreeSet<&String> = of_tenants.chain(own).chain(synced).collect();
     if referenced.is_empty() {
         return BTreeMap::new();
     }
@@ -376,6 +392,7 @@ fn role_definitions(
         Some(TenantRole {
             labels: role.spec.cluster_role_template.metadata.labels.clone(),
             rules: role.spec.effective_rules(&all),
+            is_synced: synced.contains(name),
         })
     };
 
@@ -478,13 +495,14 @@ fn control_plane_intent(
 fn compile(cache: &ManagementCache, cluster: &str, before: &IntentSpec) -> IntentSpec {
     let tenants = desired_tenants(cache, cluster, &before.tenants);
     let cluster_roles = cluster_roles(cache, cluster, &before.cluster_roles);
+    let synced_roles = synced_roles(cache, cluster, &before.roles);
     let stored = cache.clusters.get_by_name(cluster);
     let upgrade = stored.and_then(|stored| stored.object.status.agent_upgrade.as_ref());
     IntentSpec {
         epoch: before.epoch,
         apps: cache.apps.tasks(cluster),
         spaces: cache.spaces.intents(&cache.projects, cluster),
-        roles: role_definitions(cache, &tenants, &cluster_roles, &before.roles),
+        roles: role_definitions(cache, &tenants, &cluster_roles, &synced_roles, &before.roles),
         tenants,
         cluster_roles,
         agent_version: upgrade.map(|upgrade| upgrade.version.clone()).unwrap_or_default(),
@@ -538,7 +556,7 @@ fn compile_regional(
 
     IntentSpec {
         epoch: before.epoch,
-        roles: role_definitions(cache, &tenants, &BTreeSet::new(), &before.roles),
+        roles: role_definitions(cache, &tenants, &BTreeSet::new(), &BTreeSet::new(), &before.roles),
         regional: Some(RegionalScope {
             group,
             generation,
@@ -746,6 +764,31 @@ mod tests {
             serde_json::json!({ "clusterRoleTemplate": role_with("get") }),
         );
         assert_eq!(planned(&fixture).unwrap().roles["deployer"].rules[0].verbs, ["get"]);
+    }
+
+    #[test]
+    fn cluster_gets_the_roles_that_name_it_without_a_binding() {
+        let mut fixture = Fixture::new();
+        for (name, spec) in [
+            ("everywhere", serde_json::json!({ "clusters": ["*"] })),
+            ("here", serde_json::json!({ "clusters": ["us", "eu"] })),
+            ("elsewhere", serde_json::json!({ "clusters": ["us"] })),
+            (
+                "management",
+                serde_json::json!({ "clusters": ["*"], "management": true }),
+            ),
+        ] {
+            template(&mut fixture, name, spec);
+        }
+
+        let spec = compile(&fixture.cache, "eu", &IntentSpec::default());
+        assert!(spec.roles.keys().eq(["everywhere", "here"]));
+        assert!(spec.roles.values().all(|role| role.is_synced));
+        assert!(spec.cluster_roles.is_empty());
+
+        fixture.corrupt(CLUSTER_ROLE_TEMPLATES, &ObjectRef::cluster_scoped("here"));
+        template(&mut fixture, "everywhere", serde_json::json!({}));
+        assert!(compile(&fixture.cache, "eu", &spec).roles.keys().eq(["here"]));
     }
 
     #[test]

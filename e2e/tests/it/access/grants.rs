@@ -350,7 +350,22 @@ fn check_connected_cluster(installation: &Installation) -> Result<()> {
         let left = installation.kubectl("hanse__eu", "get clusterroles,clusterrolebindings -o name")?;
         ensure!(!left.contains("planner"), "{left}");
         Ok(())
-    })
+    })?;
+    check_synced_role(installation)
+}
+
+/// Tests that a role exists in a connected cluster, without a binding, for as long as it names that cluster.
+fn check_synced_role(installation: &Installation) -> Result<()> {
+    for (cluster, expected) in [("eu", 1), ("us", 0)] {
+        let patch = json!({ "spec": { "clusters": [cluster] } }).to_string();
+        installation.management(&["patch", "clusterroletemplate/planner", "--type=merge", "-p", &patch])?;
+        eventually("the role follows its list of clusters", || {
+            let found = installation.kubectl("hanse__eu", "get clusterroles,clusterrolebindings -o name")?;
+            ensure!(found.matches("planner").count() == expected, "{found}");
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 /// Checks the conditions and events that Kubernetes tools and users rely on to follow a tenant's progress.

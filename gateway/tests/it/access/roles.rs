@@ -568,3 +568,29 @@ async fn subject_access_review_requires_permission_and_includes_teams() {
     );
     admin.post(REVIEW, &json!({ "spec": {} })).await.fails(400);
 }
+
+#[tokio::test]
+async fn creating_a_role_in_a_connected_cluster_needs_bind_on_that_cluster() {
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
+    let roles = format!("{API}/clusterroletemplates");
+    let group = ["management.loft.sh"];
+    let rules = json!([
+        { "apiGroups": group, "resources": ["clusterroletemplates"], "verbs": ["create", "escalate"] },
+        { "apiGroups": group, "resources": ["clusters"], "resourceNames": ["eu"], "verbs": ["bind"] },
+    ]);
+    let author = json!({
+        "metadata": { "name": "author" },
+        "spec": { "management": true, "clusterRoleTemplate": { "rules": rules } },
+    });
+    admin.post(&roles, &author).await.ok();
+    let assignment = json!({ "spec": { "clusterRoles": [{ "name": "author" }] } });
+    admin.merge(&format!("{API}/users/bob"), &assignment).await.ok();
+
+    let bob = fixture.bob();
+    let role = |cluster: &str| json!({ "metadata": { "name": "reader" }, "spec": { "clusters": [cluster] } });
+    admin.post(&roles, &role("eu*")).await.fails(422);
+    bob.post(&roles, &role("us")).await.fails(403);
+    bob.post(&roles, &role("*")).await.fails(403);
+    bob.post(&roles, &role("eu")).await.ok();
+}

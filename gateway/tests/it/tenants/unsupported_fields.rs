@@ -60,9 +60,9 @@ async fn unsupported_field_is_stored_with_a_warning_unless_that_is_unsafe() {
         ),
         (
             "clusterroletemplates",
-            json!({ "clusters": ["eu"] }),
+            json!({ "management": true, "clusters": ["eu"] }),
             201,
-            "spec.clusters has no effect",
+            "spec.clusters is not needed",
         ),
         (
             "apps",

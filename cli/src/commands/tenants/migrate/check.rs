@@ -199,7 +199,7 @@ impl Checker<'_> {
             "AppInstance" => typed(kind, object, |own| rejected(validate_instance(None, &own))),
             "Cluster" => typed(kind, object, |own| rejected(cluster::validate(&own))),
             "ClusterAccess" => typed(kind, object, |own| rejected(cluster_access::validate(&own))),
-            "ClusterRoleTemplate" => typed(kind, object, |_: user::ClusterRoleTemplate| Report::default()),
+            "ClusterRoleTemplate" => typed(kind, object, |own| rejected(user::validate_role(&own))),
             "User" => typed(kind, object, |own| rejected(user::validate_user(&own))),
             "Team" => typed(kind, object, |own| rejected(user::validate_team(&own))),
             "ProjectSecret" => typed(kind, object, |own: ProjectSecret| {

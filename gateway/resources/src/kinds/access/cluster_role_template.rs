@@ -3,9 +3,9 @@
 use crate::admission::{AuthzContext, Change, TypedKind};
 use crate::columns::{Column, cell, cell_if_set, column, wide_column};
 use async_trait::async_trait;
-use hanse_api::access::{ClusterRoleTemplate, PolicyRule};
-use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::access::{ClusterRoleTemplate, PolicyRule, user};
+use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::kind::{KindInfo, Listing};
 use serde_json::json;
 
@@ -21,7 +21,8 @@ impl TypedKind for ClusterRoleTemplates {
     const INFO: KindInfo = KindInfo {
         description: "A role with Kubernetes RBAC rules, which can be granted to users and teams or, with the label \
             `loft.sh/project-role=true`, to project members. Without `management`, it is a ClusterRole in the tenant \
-            clusters whose access rules name it. Users cannot define a role with more permissions than they have.",
+            clusters whose access rules name it, and in the connected clusters that it names. Users cannot define a \
+            role with more permissions than they have.",
         example: || {
             json!({
                 "metadata": { "name": "reader" },
@@ -42,15 +43,29 @@ impl TypedKind for ClusterRoleTemplates {
         column("Management", "Whether it is a role of the management API", |role| {
             cell_if_set(role.spec.management)
         }),
+        wide_column("Clusters", "Connected clusters in which it is created", |role| {
+            role.spec.synced_clusters().join(",")
+        }),
         wide_column("Display Name", "Human-readable name", |role| {
             cell(&role.spec.display_name)
         }),
     ];
 
+    fn validate(_old: Option<&ClusterRoleTemplate>, new: &ClusterRoleTemplate) -> Vec<Cause> {
+        user::validate_role(new)
+    }
+
     /// Prevents escalation: without the `escalate` permission, a role may contain only permissions that the caller has.
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
         let name = change.new.name();
         let spec = &change.new.spec;
+
+        // A ClusterRole can grant rights without a binding of its own: through its labels, or an existing binding.
+        for cluster in spec.synced_clusters().iter().map(String::as_str) {
+            let cluster = Some(cluster).filter(|cluster| *cluster != "*");
+            authz.require("bind", &CLUSTERS, None, "", cluster).await?;
+        }
+
         let escalates = authz.require("escalate", &CLUSTER_ROLE_TEMPLATES, None, "", Some(name));
         if authz.is_admin() || escalates.await.is_ok() {
             return Ok(());

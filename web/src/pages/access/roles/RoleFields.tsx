@@ -1,8 +1,9 @@
 import { ActionIcon, Button, Fieldset, Group, Select, Stack, TagsInput, TextInput } from '@mantine/core';
 import { Plus, Trash2 } from 'lucide-react';
-import type { Role } from '@/api/resources';
+import { CLUSTERS, type Role } from '@/api/resources';
 import type { Editor } from '@/components/editor/useEditor';
 import { Notice } from '@/components/states';
+import { useNames } from '../../projects/PolicyFields';
 import { listOf } from '../commands';
 import { KINDS } from '../review/model';
 import { ROLE_TYPES, roleType, VERBS, withRoleType, type RoleType, type Rule } from './model';
@@ -29,6 +30,7 @@ export function RoleFields({ editor }: { editor: Editor<Role> }) {
   const type = roleType(editor.draft);
   const template = editor.draft.spec?.clusterRoleTemplate;
   const rules = listOf(template?.rules);
+  const clusters = useNames(CLUSTERS);
 
   return (
     <>
@@ -43,6 +45,14 @@ export function RoleFields({ editor }: { editor: Editor<Role> }) {
         error={editor.errorAt('spec.management')}
         onChange={(next) => editor.setDraft((role) => withRoleType(role, next as RoleType))}
       />
+      {type === 'Cluster' && (
+        <TagsInput
+          label="Create in connected clusters"
+          description="The ClusterRole exists there even if nobody has it. An asterisk matches all clusters."
+          data={['*', ...clusters]}
+          {...editor.list('spec.clusters')}
+        />
+      )}
       {template?.aggregationRule && <Notice>This role aggregates other roles, so its own rules are ignored.</Notice>}
       {rules.map((_, index) => (
         <RuleFields key={index} editor={editor} index={index} />
