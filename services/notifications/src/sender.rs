@@ -8,13 +8,13 @@ use hanse_api::services::webhook::{Webhook, WebhookAttempt};
 use hanse_api::status::ApiResult;
 use hanse_base::BoxError;
 use hanse_base::clock::{SharedClock, timeout};
-use hanse_net::http_client::{Client, ConfigError, Guard, Trust, Url};
+use hanse_net::http_client::{Client, Guard, GuardedClients, Url};
 use hanse_state::objects::StoredObject;
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{Request, StatusCode};
 use serde_json::Value;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for the lookup, the connection and the TLS handshake.
@@ -35,20 +35,17 @@ pub(crate) struct Receiver {
 }
 
 pub(crate) struct Sender {
-    guard: Guard,
+    clients: GuardedClients,
     unseal: Unseal,
     clock: SharedClock,
-    /// The client with the system trust store, which is expensive to load.
-    system_client: OnceLock<Arc<Client>>,
 }
 
 impl Sender {
     pub(crate) fn new(guard: Guard, unseal: Unseal, clock: SharedClock) -> Self {
         Self {
-            guard,
+            clients: GuardedClients::new(guard, CONNECT_TIMEOUT, Arc::clone(&clock)),
             unseal,
             clock,
-            system_client: OnceLock::new(),
         }
     }
 
@@ -56,23 +53,10 @@ impl Sender {
         let unsealed = (self.unseal)(webhook.clone()).await.map_err(|status| status.message)?;
         let Webhook { spec, .. } = hanse_api::json::decode(&unsealed)?;
         Ok(Receiver {
-            client: self.client(&spec.ca_certificates)?,
+            client: self.clients.trusting(&spec.ca_certificates)?,
             url: Url::parse(&spec.url)?,
             keys: spec.secret.keys().ok_or("spec.secret is malformed")?,
         })
-    }
-
-    fn client(&self, ca: &str) -> Result<Arc<Client>, ConfigError> {
-        let new = |trust| Client::guarded(&self.guard, &trust, CONNECT_TIMEOUT, Arc::clone(&self.clock)).map(Arc::new);
-        if !ca.is_empty() {
-            return new(Trust::Pinned(ca.to_owned()));
-        }
-        let client = self
-            .system_client
-            .get()
-            .cloned()
-            .map_or_else(|| new(Trust::System), Ok)?;
-        Ok(Arc::clone(self.system_client.get_or_init(|| client)))
     }
 
     /// Sends one request. A receiver that could not be set up counts as a failed attempt.

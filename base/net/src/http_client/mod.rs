@@ -28,6 +28,7 @@ use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Time after which an idle connection is no longer reused. It is below the 5 s after which some common servers close
@@ -179,6 +180,48 @@ impl Client {
         if let Ok(pool) = self.settings.new_pool(Route::HTTPS) {
             *self.pool.lock() = pool;
         }
+    }
+}
+
+/// Source of [guarded](Client::guarded) clients for destinations that may each have their own CA.
+pub struct GuardedClients {
+    guard: Guard,
+    connect_timeout: Duration,
+    clock: SharedClock,
+    /// The client with the system trust store, which is expensive to load.
+    system: OnceLock<Arc<Client>>,
+}
+
+impl GuardedClients {
+    /// Creates the source. `connect_timeout` includes the lookup and the TLS handshake.
+    pub fn new(guard: Guard, connect_timeout: Duration, clock: SharedClock) -> Self {
+        Self {
+            guard,
+            connect_timeout,
+            clock,
+            system: OnceLock::new(),
+        }
+    }
+
+    /// Returns a client that trusts the PEM certificates in `ca`, or the system trust store if that is empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no usable CA certificate.
+    pub fn trusting(&self, ca: &str) -> Result<Arc<Client>, ConfigError> {
+        if !ca.is_empty() {
+            return self.create(&Trust::Pinned(ca.to_owned()));
+        }
+        if let Some(client) = self.system.get() {
+            return Ok(Arc::clone(client));
+        }
+
+        let client = self.create(&Trust::System)?;
+        Ok(Arc::clone(self.system.get_or_init(|| client)))
+    }
+
+    fn create(&self, trust: &Trust) -> Result<Arc<Client>, ConfigError> {
+        Client::guarded(&self.guard, trust, self.connect_timeout, Arc::clone(&self.clock)).map(Arc::new)
     }
 }
 
