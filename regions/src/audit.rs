@@ -45,7 +45,7 @@ pub(crate) fn with_deletion_reason(ctx: &StepCtx, server: &str, key: &ObjectKey,
 }
 
 /// Returns a context for one commit, which is audited as `verb` on `key` by `server` for `reason`.
-pub(crate) fn with_change_reason(ctx: &StepCtx, server: &str, verb: &str, key: &ObjectKey, reason: &str) -> StepCtx {
+pub fn with_change_reason(ctx: &StepCtx, server: &str, verb: &str, key: &ObjectKey, reason: &str) -> StepCtx {
     let mut event = ServerAuthor::new(server, &ctx.clock, &ctx.rng).event(verb, key);
     event.annotate("hanse.dev/reason", reason);
     StepCtx {

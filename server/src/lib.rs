@@ -16,7 +16,8 @@
 //! - `top` fetches the load on tenant clusters from the other servers.
 //! - `ping` tells other servers when they need this one's full status.
 //! - `drill` isolates a region for a drill, and measures what the other regions serve meanwhile.
-//! - `api_server`, `argocd` and `snapshots` connect controllers to the gateway, the tunnel and the storage.
+//! - `api_server`, `argocd`, `secret_sources` and `snapshots` connect controllers to the gateway, the tunnel and the
+//!   storage.
 //! - `gateway_settings` configures the gateway. `outbound` lists the addresses that members' URLs must not reach.
 //! - `changes` wakes a task when the objects that it reads change.
 //! - [`admin_etcd`] gives administrators etcd access to tenant stores. `etcd_listener` runs etcd listeners as tasks.
@@ -47,6 +48,7 @@ pub mod readiness;
 mod regional;
 pub mod relay;
 mod revocations;
+mod secret_sources;
 mod signals;
 mod snapshots;
 pub mod standalone;

@@ -19,6 +19,7 @@ pub mod references;
 mod rules;
 mod scope;
 pub mod secret;
+pub mod secret_source;
 mod subject;
 mod target;
 pub mod user;

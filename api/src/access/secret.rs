@@ -3,7 +3,7 @@
 
 use crate::access::grantors::Grantors;
 use crate::access::{AccessEntry, Owner};
-use crate::meta::{Object, is_default};
+use crate::meta::{Condition, Object, is_default};
 use crate::quantity::format_bytes;
 use crate::status::Cause;
 use base64::Engine as _;
@@ -34,7 +34,7 @@ pub struct SecretSpec {
     /// Base64-encoded values by key. They are stored sealed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub data: BTreeMap<String, String>,
-    /// Only for a SharedSecret: the projects whose spaces may receive it. An empty list allows none.
+    /// Only for a SharedSecret: the projects whose spaces and secrets may receive it. An empty list allows none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub projects: Vec<GrantedProject>,
     /// User or team that owns the object.
@@ -56,6 +56,10 @@ pub struct SecretStatus {
     /// The user or team that made each share.
     #[serde(skip_serializing_if = "is_default")]
     pub grantors: Grantors,
+    /// If the secret follows a source, `Synced` says whether its values are current.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
 }
 
 /// A project that a SharedSecret is granted to.
@@ -66,6 +70,13 @@ pub struct GrantedProject {
     pub name: String,
     /// UID of the project. The server sets it, so that a later project of the same name receives nothing.
     pub uid: String,
+}
+
+impl SecretSpec {
+    /// Returns true if a SharedSecret is granted to the project with this name and UID.
+    pub fn is_granted_to(&self, project: &str, uid: &str) -> bool {
+        self.projects.iter().any(|to| to.name == project && to.uid == uid)
+    }
 }
 
 /// Validates the keys, base64 encoding and total size of the data by the rules for a Kubernetes Secret, and returns all

@@ -12,7 +12,7 @@ use std::fmt;
 pub const FOLLOW_SECRETS_PATH: &str = "/hanse.dev.ProjectSecrets/Follow";
 /// Label on a Secret in a tenant cluster that names the project secret to copy values from.
 pub const LABEL_PROJECT_SECRET: &str = "loft.sh/project-secret-name";
-/// Label on a Secret in a space that names the shared secret to copy values from.
+/// Label on a Secret in a space, or on a project secret, that names the shared secret to copy values from.
 pub const LABEL_SHARED_SECRET: &str = "loft.sh/sharedsecret-name";
 /// Maximum number of distinct project secrets per tenant cluster.
 pub const MAX_REQUESTED_SECRETS: usize = 100;

@@ -1,6 +1,6 @@
 //! The validation of the kinds whose rules come from several modules.
 
-use crate::access::{Project, SecretSpec, project, secret};
+use crate::access::{Project, ProjectSecret, SecretSpec, project, secret, secret_source};
 use crate::meta::is_default;
 use crate::name::check_label;
 use crate::status::Cause;
@@ -84,9 +84,20 @@ pub fn validate_project(project: &Project) -> Vec<Cause> {
     errors
 }
 
-/// Validates a secret that may be granted to `max_projects`: none for a ProjectSecret, and [`MAX_PROJECTS`] for a
-/// SharedSecret.
-pub fn validate_secret(spec: &SecretSpec, max_projects: usize) -> Vec<Cause> {
+/// Validates a project secret and its source. `old` is `None` if it is new.
+pub fn validate_project_secret(old: Option<&ProjectSecret>, new: &ProjectSecret) -> Vec<Cause> {
+    let mut errors = validate_secret(&new.spec, 0);
+    errors.extend(secret_source::validate(old, new));
+    errors
+}
+
+/// Validates a shared secret.
+pub fn validate_shared_secret(shared: &ProjectSecret) -> Vec<Cause> {
+    validate_secret(&shared.spec, MAX_PROJECTS)
+}
+
+/// Validates a secret that may be granted to `max_projects`.
+fn validate_secret(spec: &SecretSpec, max_projects: usize) -> Vec<Cause> {
     let mut errors = secret::validate(spec);
     let projects = &spec.projects;
     if projects.len() > max_projects || projects.iter().any(|project| check_label(&project.name).is_err()) {

@@ -18,7 +18,8 @@ pub(super) const GROUPS: [(&str, &str); 7] = [
     ),
     (
         "Your project",
-        "project member quota top cost gpus template app snapshot maintenance node space webhook owner encryption",
+        "project member quota top cost gpus template app snapshot maintenance node space secret webhook owner \
+         encryption",
     ),
     ("Your account", "login logout whoami ui key auth"),
     (

@@ -97,6 +97,9 @@ pub(crate) enum Command {
     /// Install Helm charts and manifests
     #[command(subcommand)]
     App(apps::AppCommand),
+    /// Show the secrets of a project, and choose the sources of their values
+    #[command(subcommand)]
+    Secret(access::secret::SecretCommand),
     /// Send signed notifications about lifecycle events
     #[command(subcommand)]
     Webhook(services::webhook::WebhookCommand),
@@ -291,6 +294,7 @@ fn run_command(app: &App, command: Command) -> Result<()> {
         Command::Snapshot(command) => block_on(services::snapshot::snapshot(app, &command)),
         Command::Maintenance(command) => block_on(tenants::maintenance::run(app, &command)),
         Command::Encryption(command) => block_on(tenants::encryption::run(app, &command)),
+        Command::Secret(command) => block_on(access::secret::run(app, &command)),
         Command::Webhook(command) => block_on(services::webhook::run(app, &command)),
         Command::App(command) => block_on(apps::run(app, &command)),
         Command::Space(command) => block_on(tenants::space::space(app, &command)),

@@ -40,6 +40,8 @@ enum Writer {
     Deletion,
     /// A login, whose user is known only from what it writes.
     Login,
+    /// A controller that stores what a project has asked for. Only the project's limits apply.
+    Controller,
 }
 
 #[async_trait]
@@ -51,6 +53,7 @@ impl CommitHook for QuotaHook {
             Writer::Account(account) => self.commit_within_quota(&objects, account, ops).await?,
             Writer::Deletion => objects.commit(ops).await?,
             Writer::Login => self.commit_login(&objects, ops).await?,
+            Writer::Controller => self.commit_within_project_quota(&objects, ops).await?,
         };
 
         if !objects.is_dry_run() {
@@ -125,6 +128,14 @@ impl QuotaHook {
         }
     }
 
+    /// Returns the hook for a controller that makes the objects of a project larger.
+    pub(crate) fn for_controller(limiter: &Arc<Limiter>) -> Self {
+        Self {
+            limiter: Arc::clone(limiter),
+            writer: Writer::Controller,
+        }
+    }
+
     const fn is_login(&self) -> bool {
         matches!(self.writer, Writer::Login)
     }
@@ -169,6 +180,23 @@ impl QuotaHook {
             let mut reservation = guard(&scopes, revision);
             reservation.extend(self.charge_identity(objects, revision, account, &growths).await?);
             Ok(reservation)
+        };
+        hanse_ledger::commit(objects, &ops, reserve).await
+    }
+
+    async fn commit_within_project_quota(&self, objects: &Objects, ops: Vec<Op>) -> Result<i64, ObjectError> {
+        let growths = measure(objects, &ops).await?;
+        if growths.is_empty() {
+            return objects.commit(ops).await;
+        }
+
+        let scopes = project_scopes(&growths);
+        let _turn = self.limiter.turns.wait(objects, &scopes).await;
+
+        let reserve = || async {
+            let revision = objects.revision().await?;
+            self.check_projects(objects, revision, &growths).await?;
+            Ok(guard(&scopes, revision))
         };
         hanse_ledger::commit(objects, &ops, reserve).await
     }
@@ -324,6 +352,13 @@ async fn measure_locally(objects: &Objects, ops: &[Op]) -> Result<Option<Vec<Gro
 /// Returns the scopes whose usage `growths` raise.
 fn scopes(account: &str, growths: &[Growth]) -> Vec<Scope> {
     let mut scopes = vec![Scope::hashed(Class::Identity, account)];
+    scopes.extend(project_scopes(growths));
+    scopes
+}
+
+/// Returns the scopes of the projects whose usage `growths` raise.
+fn project_scopes(growths: &[Growth]) -> Vec<Scope> {
+    let mut scopes = Vec::new();
     for growth in growths {
         if project_of_namespace(&growth.key.namespace).is_some() {
             scopes.push(Scope::new(Class::Objects, &growth.key.namespace));

@@ -5,6 +5,7 @@ use crate::api_server::{LocalApiServer, ProviderSecrets};
 use crate::error::ServerError;
 use crate::keys::secrets::fingerprint;
 use crate::regional::RegionalRegistries;
+use crate::secret_sources::GatewaySecretStore;
 use hanse_api::kinds::WEBHOOKS;
 use hanse_base::supervisor::Supervisor;
 use hanse_controller::{Manager, Regional, spool};
@@ -16,6 +17,7 @@ use hanse_notifications::{Dispatcher, QuotaAlerts, RegionalOutbox, Unseal, with_
 use hanse_providers::Tofu;
 use hanse_regions::audit::RegionalLog;
 use hanse_regions::{Hosts, Regions, RegionsDeps};
+use hanse_secrets::SecretSources;
 use hanse_state::{PerGroup, Store};
 use hanse_telemetry::metrics::Registry;
 use hanse_tunnel::AgentHub;
@@ -68,6 +70,7 @@ impl Startup<'_> {
         hanse_argocd::register(&mut manager, argocd);
         hanse_snapshots::register(&mut manager, files, self.metrics);
         register_webhooks(&mut manager, self.context, gateway.clone());
+        self.register_secret_sources(&mut manager, gateway);
 
         let regions = self.start_controllers(manager, shared);
         let polling = regions
@@ -143,6 +146,14 @@ impl Startup<'_> {
             metrics: self.metrics.clone(),
         };
         Regions::start(deps, manager)
+    }
+
+    fn register_secret_sources(&self, manager: &mut Manager, gateway: &Gateway) {
+        let store = GatewaySecretStore {
+            gateway: gateway.clone(),
+            server: self.config.name.clone(),
+        };
+        SecretSources::register(manager, Arc::new(store), self.metrics);
     }
 
     /// Registers the controllers of node pools, and exports their metrics.

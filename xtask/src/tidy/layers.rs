@@ -41,6 +41,7 @@ const LAYERS: &[(&str, &str)] = &[
         "snapshots",
         "meta api base crypto net telemetry shares state storage controller quota",
     ),
+    ("secrets", "meta api base net telemetry state controller"),
     ("autoscaler", "meta api"),
     ("providers", "meta api base crypto os net telemetry tunnel k8s"),
     (
@@ -77,7 +78,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "server",
         "meta api base crypto os net telemetry shares storage state etcd tunnel k8s consensus controller quota \
-         usage snapshots notifications providers nodes argocd gateway regions",
+         usage snapshots notifications secrets providers nodes argocd gateway regions",
     ),
     ("web", ""),
     ("local", "meta api base crypto os net tunnel agent"),

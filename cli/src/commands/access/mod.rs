@@ -7,6 +7,7 @@ pub(crate) mod login;
 pub(crate) mod members;
 pub(crate) mod project;
 pub(crate) mod quota;
+pub(crate) mod secret;
 pub(crate) mod team;
 pub(crate) mod token;
 pub(crate) mod user;

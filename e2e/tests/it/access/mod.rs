@@ -3,3 +3,4 @@
 pub(crate) mod grants;
 mod members;
 pub mod quotas;
+mod secret_sources;

@@ -67,8 +67,9 @@ impl Authorizer {
                 let uid = own().await.map(|own| own.metadata.uid);
                 let secrets = self.objects.api_of::<ProjectSecret>(&SHARED_SECRETS);
                 let secret = get_local(secrets.within(PLATFORM_NAMESPACE), name).await;
-                let mut grants = secret.iter().flat_map(|secret| &secret.spec.projects);
-                let is_granted = grants.any(|to| to.name == project && Some(&to.uid) == uid.as_ref());
+                let is_granted = secret
+                    .zip(uid)
+                    .is_some_and(|(secret, uid)| secret.spec.is_granted_to(project, &uid));
                 (
                     is_granted,
                     "this shared secret; ask an administrator to add the project to the secret's spec.projects",

@@ -225,3 +225,31 @@ async fn shared_secret_reaches_only_the_project_with_the_granted_uid() {
     admin.merge(&path, &grant).await.ok();
     assert!(!is_delivered().await);
 }
+
+#[tokio::test]
+async fn following_a_shared_secret_needs_the_right_to_use_it() {
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
+    let bob = fixture.bob();
+    let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-user" });
+    fixture
+        .put(&PROJECTS, "", "default", json!({ "members": [member] }))
+        .await;
+    let shared = secrets("vcluster-platform", "sharedsecrets");
+    admin.post(&shared, &secret("mail")).await.ok();
+
+    let all = secrets("p-default", "projectsecrets");
+    let follow =
+        |name: &str| json!({ "metadata": { "name": "copy", "labels": { "loft.sh/sharedsecret-name": name } } });
+    bob.post(&all, &follow("mail")).await.fails(403);
+
+    let share = json!({ "spec": { "access": [{ "users": ["bob"], "verbs": ["use"] }] } });
+    admin.merge(&format!("{shared}/mail"), &share).await.ok();
+    bob.post(&all, &follow("mail")).await.ok();
+
+    let copy = format!("{all}/copy");
+    bob.merge(&copy, &follow("other")).await.fails(403);
+    bob.merge(&copy, &json!({ "spec": { "data": { "a": "YQ==" } } }))
+        .await
+        .fails(422);
+}

@@ -5,7 +5,7 @@ mod tests;
 
 use super::documents::{Document, VALUES_KIND, group_of};
 use super::installation::{Installation, MissingVersion, host_steps};
-use hanse_api::access::{OidcClient, Project, ProjectSecret, cluster_access, oidc, user};
+use hanse_api::access::{OidcClient, Project, cluster_access, oidc, user};
 use hanse_api::apps::app::App;
 use hanse_api::apps::validation::{validate_app, validate_instance};
 use hanse_api::compatibility::{Finding, Impact, fields};
@@ -202,12 +202,10 @@ impl Checker<'_> {
             "ClusterRoleTemplate" => typed(kind, object, |own| rejected(user::validate_role(&own))),
             "User" => typed(kind, object, |own| rejected(user::validate_user(&own))),
             "Team" => typed(kind, object, |own| rejected(user::validate_team(&own))),
-            "ProjectSecret" => typed(kind, object, |own: ProjectSecret| {
-                rejected(validation::validate_secret(&own.spec, 0))
+            "ProjectSecret" => typed(kind, object, |own| {
+                rejected(validation::validate_project_secret(None, &own))
             }),
-            "SharedSecret" => typed(kind, object, |own: ProjectSecret| {
-                rejected(validation::validate_secret(&own.spec, validation::MAX_PROJECTS))
-            }),
+            "SharedSecret" => typed(kind, object, |own| rejected(validation::validate_shared_secret(&own))),
             "NodeProvider" => typed(kind, object, |own| rejected(validate_provider(None, &own))),
             "NodeProfile" => typed(kind, object, |own| rejected(validate_profile(&own))),
             "NodeClaim" => typed(kind, object, |mut own: NodeClaim| {

@@ -6,16 +6,25 @@ use super::project::require_active_project;
 use crate::admission::{AnyObject, AuthzContext, Change, ServedCommand, TypedKind};
 use crate::columns::{Column, cell, column, wide_column};
 use async_trait::async_trait;
+use hanse_api::Conditions;
+use hanse_api::access::secret_source::{self, CONDITION_SYNCED, Source};
 use hanse_api::access::{Principal, ProjectSecret, SecretSpec, secret};
 use hanse_api::kinds::{PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
 use hanse_api::meta::Object;
 use hanse_api::status::{ApiResult, Cause, Status};
-use hanse_api::validation::{MAX_PROJECTS, validate_secret};
+use hanse_api::validation::{MAX_PROJECTS, validate_project_secret, validate_shared_secret};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::KindInfo;
 use hanse_state::objects::Op;
 use serde_json::json;
+
+const KEYS: Column<ProjectSecret> = column("Keys", "Keys of the secret's values", |secret| {
+    Vec::from_iter(secret.spec.data.keys().map(String::as_str)).join(",")
+});
+const DISPLAY_NAME: Column<ProjectSecret> = wide_column("Display Name", "Human-readable name", |secret| {
+    cell(&secret.spec.display_name)
+});
 
 /// Secrets of a project, in its namespace.
 pub(crate) struct ProjectSecrets;
@@ -37,29 +46,44 @@ impl TypedKind for ProjectSecrets {
     };
     const COMMANDS: &[&dyn ServedCommand] = &[TAKE_OVER_GRANTS];
     const COLUMNS: &[Column<Self::Object>] = &[
-        column("Keys", "Keys of the secret's values", |secret| {
-            Vec::from_iter(secret.spec.data.keys().map(String::as_str)).join(",")
+        KEYS,
+        column("Source", "Where the values come from", |secret| {
+            cell(Source::of(&secret.metadata).map(|source| source.to_string()))
         }),
-        wide_column("Display Name", "Human-readable name", |secret| {
-            cell(&secret.spec.display_name)
+        column("Synced", "Whether the values are those of the source", |secret| {
+            cell(
+                secret
+                    .status
+                    .conditions
+                    .find(CONDITION_SYNCED)
+                    .map(|condition| &condition.status),
+            )
         }),
+        DISPLAY_NAME,
     ];
     const KEPT_FIELDS: &[&str] = &["owner"];
 
     fn prepare(old: Option<&ProjectSecret>, new: &mut ProjectSecret, caller: &Principal) {
-        prepare_owner(
-            old.map(|old| &old.spec.owner),
-            &mut new.spec.owner,
-            &mut new.spec.access,
-            caller,
-        );
+        prepare_secret(old, new, caller);
+        if let Some(old) = old {
+            secret_source::keep_values(old, new);
+        }
     }
 
-    fn validate(_old: Option<&ProjectSecret>, new: &ProjectSecret) -> Vec<Cause> {
-        validate_secret(&new.spec, 0)
+    fn validate(old: Option<&ProjectSecret>, new: &ProjectSecret) -> Vec<Cause> {
+        validate_project_secret(old, new)
+    }
+
+    /// Removes the condition about a former source. The generation does not show that the source has changed.
+    async fn mutate(_authz: AuthzContext<'_>, old: Option<&ProjectSecret>, new: &mut ProjectSecret) -> ApiResult<()> {
+        if old.is_some_and(|old| Source::of(&old.metadata) != Source::of(&new.metadata)) {
+            new.status.conditions.unset(CONDITION_SYNCED);
+        }
+        Ok(())
     }
 
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, ProjectSecret>) -> ApiResult<()> {
+        admit_source(authz, change.old, change.new).await?;
         admit_grants(authz, &PROJECT_SECRETS, change.written).await
     }
 
@@ -94,11 +118,11 @@ impl TypedKind for SharedSecrets {
         secret_field: Some("data"),
         ..KindInfo::of::<Object<SecretSpec, ()>>(&SHARED_SECRETS)
     };
-    const COLUMNS: &[Column<Self::Object>] = ProjectSecrets::COLUMNS;
+    const COLUMNS: &[Column<Self::Object>] = &[KEYS, DISPLAY_NAME];
     const KEPT_FIELDS: &[&str] = &["owner"];
 
     fn prepare(old: Option<&ProjectSecret>, new: &mut ProjectSecret, caller: &Principal) {
-        ProjectSecrets::prepare(old, new, caller);
+        prepare_secret(old, new, caller);
         let Some(old) = old else { return };
         // Applying a manifest again must not grant the secret to a later project of the same name.
         for entry in unbound_projects(new) {
@@ -109,7 +133,7 @@ impl TypedKind for SharedSecrets {
     }
 
     fn validate(_old: Option<&ProjectSecret>, new: &ProjectSecret) -> Vec<Cause> {
-        validate_secret(&new.spec, MAX_PROJECTS)
+        validate_shared_secret(new)
     }
 
     /// Binds new grants to the UIDs of their projects.
@@ -134,6 +158,30 @@ impl TypedKind for SharedSecrets {
         match new.namespace() {
             PLATFORM_NAMESPACE => Ok(Vec::new()),
             other => Err(Box::new(Status::not_found("", "namespaces", other))),
+        }
+    }
+}
+
+fn prepare_secret(old: Option<&ProjectSecret>, new: &mut ProjectSecret, caller: &Principal) {
+    prepare_owner(
+        old.map(|old| &old.spec.owner),
+        &mut new.spec.owner,
+        &mut new.spec.access,
+        caller,
+    );
+}
+
+/// Requires the right to use a new source, because the project's users can read its values afterwards.
+///
+/// The controller checks that a shared secret is granted to the project, so the two can be created in any order.
+async fn admit_source(authz: AuthzContext<'_>, old: &ProjectSecret, new: &ProjectSecret) -> ApiResult<()> {
+    let before = Source::of(&old.metadata);
+    match Source::of(&new.metadata).filter(|source| Some(source) != before.as_ref()) {
+        None => Ok(()),
+        Some(Source::Shared(name)) => {
+            authz
+                .require("use", &SHARED_SECRETS, None, PLATFORM_NAMESPACE, Some(&name))
+                .await
         }
     }
 }
