@@ -23,6 +23,7 @@ pub mod secret_source;
 mod subject;
 mod target;
 pub mod user;
+pub mod vault;
 
 pub use access_key::{
     AccessKey, AccessKeySpec, AccessKeyStatus, KeyActivity, KeyActivitySpec, KeyBinding, KeyReference, PreviousSecret,

@@ -1,6 +1,7 @@
 //! `management.loft.sh/v1` Project: the policy boundary for members and tenant clusters.
 
 use super::quota::{QuotaStatus, Quotas};
+use super::vault::VaultSpec;
 use crate::access::grantors::Grantors;
 use crate::access::holders::LostAccessPolicy;
 use crate::access::{AccessEntry, Member, Owner, ProjectAccess};
@@ -169,6 +170,9 @@ pub struct ProjectSpec {
     /// Registers the tenant clusters that have the label `loft.sh/import-argocd: "true"` with Argo CD.
     #[serde(rename = "argoCD", skip_serializing_if = "is_default")]
     pub argo_cd: ArgoCdSpec,
+    /// The Vault from which the project's secrets can take their values. The project's administrators cannot change it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub vault: Box<VaultSpec>,
     /// Human-readable description.
     #[serde(skip_serializing_if = "is_default")]
     pub description: String,
@@ -311,6 +315,14 @@ pub fn validate(project: &Project) -> Vec<Cause> {
 
     errors.extend(validate_invitations(&project.spec.invitations));
     errors.extend(project.spec.quotas.validate());
+    errors.extend(
+        project
+            .spec
+            .vault
+            .if_enabled()
+            .into_iter()
+            .flat_map(VaultSpec::validate),
+    );
     errors.extend(validate_allowed_templates(&project.spec.allowed_templates));
     errors.extend(validate_node_restrictions(&project.spec));
     errors

@@ -1,6 +1,7 @@
 //! The source that a project secret follows, as its labels and annotations name it (docs/guides/secret-sources.md).
 
 use super::secret::ProjectSecret;
+use super::vault::{self, VaultPath};
 use crate::meta::ObjectMeta;
 use crate::name::check_subdomain;
 use crate::status::Cause;
@@ -15,6 +16,8 @@ pub const CONDITION_SYNCED: &str = "Synced";
 pub enum Source {
     /// The SharedSecret with this name.
     Shared(String),
+    /// A secret in the project's Vault.
+    Vault(VaultPath),
 }
 
 impl Source {
@@ -24,11 +27,16 @@ impl Source {
     }
 
     fn parse(metadata: &ObjectMeta) -> Result<Option<Self>, Cause> {
+        let in_vault = VaultPath::parse(&metadata.annotations)?;
         let Some(name) = metadata.labels.get(LABEL_SHARED_SECRET) else {
-            return Ok(None);
+            return Ok(in_vault.map(Self::Vault));
         };
 
         let field = format!("metadata.labels[{LABEL_SHARED_SECRET}]");
+        if in_vault.is_some() {
+            let message = "Forbidden: a secret has one source; remove this label or the annotations for Vault";
+            return Err(Cause::forbidden(field, message));
+        }
         if check_subdomain(name).is_err() {
             let message = format!("Invalid value: {name:?}: must be the name of a SharedSecret");
             return Err(Cause::invalid(field, message));
@@ -43,12 +51,16 @@ impl Source {
             Self::Shared(name) => {
                 metadata.labels.insert(LABEL_SHARED_SECRET.to_owned(), name.clone());
             }
+            Self::Vault(path) => path.write_to(&mut metadata.annotations),
         }
     }
 
     /// Makes `metadata` name no source.
     pub fn remove_from(metadata: &mut ObjectMeta) {
         metadata.labels.remove(LABEL_SHARED_SECRET);
+        for key in vault::ANNOTATIONS {
+            metadata.annotations.remove(key);
+        }
     }
 }
 
@@ -56,6 +68,7 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Shared(name) => write!(f, "shared secret {name}"),
+            Self::Vault(path) => write!(f, "Vault secret {path}"),
         }
     }
 }
@@ -105,7 +118,17 @@ mod tests {
 
     #[test]
     fn source_is_read_from_the_metadata_or_rejected() {
+        let in_vault = json!({ vault::ANNOTATION_MOUNT: "kv", vault::ANNOTATION_PATH: "db" });
+        let mut both = shared("mail");
+        both["annotations"] = in_vault.clone();
+
         for (metadata, expected) in [
+            (json!({ "annotations": in_vault }), Ok(Some("Vault secret kv/db"))),
+            (
+                json!({ "annotations": { vault::ANNOTATION_MOUNT: "kv" } }),
+                Err(vault::ANNOTATION_PATH),
+            ),
+            (both, Err(LABEL_SHARED_SECRET)),
             (json!({}), Ok(None)),
             (shared("mail"), Ok(Some("shared secret mail"))),
             (shared(""), Err(LABEL_SHARED_SECRET)),

@@ -5,6 +5,7 @@
 
 use super::finding::{Finding, Impact};
 use crate::access::project::WORKSPACE_TEMPLATE;
+use crate::access::vault;
 use crate::apps::validation::long_timeout;
 use crate::kinds::{self, KindName};
 use crate::meta::preserved_field;
@@ -89,12 +90,6 @@ static SECTIONS: &[Section] = &[
                 Lost,
                 "host namespaces get their default names",
             ),
-            field(
-                "vault",
-                "object",
-                Lost,
-                "secrets are not read from Vault; write them as project secrets",
-            ),
         ],
     },
     Section {
@@ -114,6 +109,26 @@ static SECTIONS: &[Section] = &[
                 "no AppProject is created; create one in Argo CD",
             ),
         ],
+    },
+    Section {
+        kind: &kinds::PROJECTS,
+        parents: &["spec.vault"],
+        fields: &[field(
+            "skipTLSVerify",
+            "boolean",
+            Lost,
+            "certificates are always verified; put a private CA into spec.vault.caCertificates",
+        )],
+    },
+    Section {
+        kind: &kinds::PROJECTS,
+        parents: &["spec.vault.auth"],
+        fields: &[field(
+            "token",
+            "string",
+            Rejected,
+            "every member could read it; put it into a Secret, and name that in spec.vault.auth.tokenSecretRef",
+        )],
     },
     Section {
         kind: &kinds::CLUSTERS,
@@ -524,6 +539,12 @@ pub fn findings(kind: &KindName, object: &Value) -> Vec<Finding> {
         entries.retain(|(_, entry)| entry["kind"] == WORKSPACE_TEMPLATE);
         let finding = |(path, _)| Finding::new(path, Harmless, "there are no templates of this kind");
         findings.extend(entries.into_iter().map(finding));
+    } else if *kind == kinds::SHARED_SECRETS {
+        let key = vault::ANNOTATION_PATH;
+        if !is_unset(&object["metadata"]["annotations"][key]) {
+            let reason = "only a project secret can follow Vault; annotate one in each project that needs the values";
+            findings.push(Finding::new(format!("metadata.annotations[{key}]"), Lost, reason));
+        }
     } else if *kind == kinds::CLUSTER_ROLE_TEMPLATES {
         let spec = &object["spec"];
         if spec["management"] == true && !is_unset(&spec["clusters"]) {
@@ -600,8 +621,8 @@ mod tests {
         for (kind, spec, expected) in [
             (
                 &kinds::PROJECTS,
-                json!({ "vault": { "enabled": false, "address": "a" } }),
-                vec![],
+                json!({ "vault": { "enabled": true, "skipTLSVerify": true, "auth": { "token": "a" } } }),
+                vec![("spec.vault.skipTLSVerify", Lost), ("spec.vault.auth.token", Rejected)],
             ),
             (
                 &kinds::PROJECTS,

@@ -153,7 +153,8 @@ impl Startup<'_> {
             gateway: gateway.clone(),
             server: self.config.name.clone(),
         };
-        SecretSources::register(manager, Arc::new(store), self.metrics);
+        let guard = self.context.outbound.clone();
+        SecretSources::register(manager, Arc::new(store), guard, Arc::clone(self.clock), self.metrics);
     }
 
     /// Registers the controllers of node pools, and exports their metrics.

@@ -3,8 +3,8 @@
 use hanse_api::Conditions;
 use hanse_api::access::secret_source::{CONDITION_SYNCED, Source};
 use hanse_api::access::{Project, ProjectSecret};
-use hanse_api::kinds::{PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
-use hanse_api::name::project_namespace;
+use hanse_api::kinds::{PROJECT_SECRETS, PROJECTS, SECRETS, SHARED_SECRETS};
+use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_controller::{Cache, Delta, Handlers, KindCache, ObjectRef};
 use hanse_telemetry::metrics::{MetricFamily, gauge_value, with_label};
 use std::collections::BTreeMap;
@@ -69,7 +69,8 @@ impl SourceCache {
     }
 
     fn apply_project(&mut self, delta: &Delta) -> Vec<ObjectRef> {
-        let inputs = |project: &Project| (project.metadata.uid.clone(), project.spec.limits.clone());
+        let inputs =
+            |Project { metadata, spec, .. }: &Project| (metadata.uid.clone(), spec.limits.clone(), spec.vault.clone());
         if !self.projects.apply_and_compare(delta, inputs) {
             return Vec::new();
         }
@@ -80,6 +81,15 @@ impl SourceCache {
         let later = self.followers.range(ObjectRef::new(namespace, "")..);
         let keys = later.map(|(key, _)| key);
         keys.take_while(|key| key.namespace == namespace).cloned().collect()
+    }
+
+    /// Returns the secrets of a project if the Kubernetes Secret `key` has its token for Vault.
+    fn users_of_token(&self, key: &ObjectRef) -> Vec<ObjectRef> {
+        let project = project_of_namespace(&key.namespace).and_then(|name| self.project(name));
+        if project.is_none_or(|project| project.spec.vault.auth.token_secret_ref.name != key.name) {
+            return Vec::new();
+        }
+        self.followers_in(&key.namespace)
     }
 
     fn followers_of_shared(&self, name: &str) -> Vec<ObjectRef> {
@@ -96,6 +106,7 @@ impl Cache for SourceCache {
         Handlers::<Self>::default()
             .on(PROJECT_SECRETS, Self::apply_secret)
             .on(PROJECTS, Self::apply_project)
+            .on(SECRETS, |cache, delta| cache.users_of_token(&delta.key))
             .on(SHARED_SECRETS, |cache, delta| {
                 cache.followers_of_shared(&delta.key.name)
             })
@@ -121,6 +132,8 @@ mod tests {
         let mut written = follower("mail");
         written["sealed"] = json!("other");
         let project = json!({ "metadata": { "uid": "1" } });
+        let mut with_vault = project.clone();
+        with_vault["spec"] = json!({ "vault": { "auth": { "tokenSecretRef": { "name": "token" } } } });
 
         let mut cache = SourceCache::default();
         for (kind, namespace, name, object, expected) in [
@@ -131,6 +144,9 @@ mod tests {
             (SHARED_SECRETS, PLATFORM_NAMESPACE, "mail", json!({}), vec!["p-a/x"]),
             (PROJECTS, "", "a", project.clone(), vec!["p-a/x"]),
             (PROJECTS, "", "a", project, vec![]),
+            (PROJECTS, "", "a", with_vault, vec!["p-a/x"]),
+            (SECRETS, "p-a", "token", json!({}), vec!["p-a/x"]),
+            (SECRETS, "p-a", "other", json!({}), vec![]),
             (PROJECT_SECRETS, "p-a", "x", follower("db"), vec!["p-a/x"]),
             (PROJECT_SECRETS, "p-a", "x", json!({}), vec![]),
             (SHARED_SECRETS, PLATFORM_NAMESPACE, "db", json!({}), vec!["p-ab/y"]),

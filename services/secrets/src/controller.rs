@@ -4,13 +4,17 @@ use crate::cache::SourceCache;
 use crate::problem::{Problem, Reading};
 use crate::store::SecretStore;
 use crate::update::{with_problem, with_values};
+use crate::vault::{VaultClient, token_in};
 use async_trait::async_trait;
 use hanse_api::access::ProjectSecret;
 use hanse_api::access::secret_source::Source;
-use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, SHARED_SECRETS};
+use hanse_api::access::vault::{VaultPath, VaultSpec};
+use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, SECRETS, SHARED_SECRETS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::{ApiResult, Reason, Status, Timestamp, json};
+use hanse_base::clock::SharedClock;
 use hanse_controller::{Manager, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_net::http_client::Guard;
 use hanse_state::objects::{ObjectKey, Op, StoredObject};
 use hanse_telemetry::metrics::Registry;
 use serde_json::Value;
@@ -21,6 +25,7 @@ use std::time::Duration;
 #[derive(Clone)]
 pub struct SecretSources {
     store: Arc<dyn SecretStore>,
+    vault: Arc<VaultClient>,
 }
 
 /// The step of the `secret_sources` controller.
@@ -30,6 +35,8 @@ pub struct Step {
     source: Source,
     project: String,
     project_uid: String,
+    /// The project's Vault, if it is enabled.
+    vault: Option<VaultSpec>,
 }
 
 /// An unsealed project secret or shared secret.
@@ -42,8 +49,15 @@ struct Unsealed {
 
 impl SecretSources {
     /// Registers the controller and its metrics.
-    pub fn register(manager: &mut Manager, store: Arc<dyn SecretStore>, registry: &Registry) {
-        let controller = Self { store };
+    pub fn register(
+        manager: &mut Manager,
+        store: Arc<dyn SecretStore>,
+        guard: Guard,
+        clock: SharedClock,
+        registry: &Registry,
+    ) {
+        let vault = Arc::new(VaultClient::new(guard, clock, registry));
+        let controller = Self { store, vault };
         let cache = manager.cache(SourceCache::default());
         cache.export_gauges(registry, "secret_sources", SourceCache::gauges);
         manager.on_fleet_lease(move |tenure| tenure.run(&cache, controller.clone()));
@@ -91,6 +105,34 @@ impl SecretSources {
         })
     }
 
+    async fn read_vault(&self, ctx: &StepCtx, step: &Step, path: &VaultPath) -> Reading {
+        let Some(vault) = &step.vault else {
+            let message = "the project has no Vault; ask an administrator to enable spec.vault of the project";
+            return Ok(Err(Problem::new("VaultNotConfigured", message)));
+        };
+
+        let namespace = &step.secret.namespace;
+        let reference = &vault.auth.token_secret_ref;
+        let stored = ctx
+            .objects
+            .get_local(&ObjectKey::new(&SECRETS, namespace, &reference.name))
+            .await?;
+        let token = match stored.map(|stored| self.store.unseal(&SECRETS, &stored)).transpose() {
+            Ok(secret) => secret.and_then(|secret| token_in(&secret, reference.key())),
+            Err(status) => return Ok(Err(Problem::unreadable(&status))),
+        };
+        let Some(token) = token else {
+            let message = format!(
+                "there is no token for Vault; put one into the key {} of the Secret {} in the namespace {namespace}",
+                reference.key(),
+                reference.name
+            );
+            return Ok(Err(Problem::new("VaultNotConfigured", message)));
+        };
+
+        Ok(self.vault.read(vault, token, path).await)
+    }
+
     fn update_op(&self, key: &ObjectKey, old: &Unsealed, new: &ProjectSecret) -> Result<Op, StepError> {
         let document = json::encode_over(&old.document, new).map_err(|_| {
             let status = Status::new(Reason::InternalError, "the secret cannot be encoded");
@@ -129,6 +171,7 @@ impl SecretSources {
     async fn sync(&self, ctx: &StepCtx, step: &Step) -> Result<(), StepError> {
         let reading = match &step.source {
             Source::Shared(name) => self.read_shared(ctx, step, name).await?,
+            Source::Vault(path) => self.read_vault(ctx, step, path).await?,
         };
 
         let key = step.secret.key(PROJECT_SECRETS);
@@ -163,6 +206,7 @@ fn step_for(cache: &SourceCache, secret: &ObjectRef) -> Option<Step> {
         source: cache.source(secret)?.clone(),
         project: name.to_owned(),
         project_uid: project.metadata.uid.clone(),
+        vault: project.spec.vault.if_enabled().cloned(),
     })
 }
 
@@ -173,6 +217,8 @@ impl Reconciler for SecretSources {
     type Step = Step;
 
     const NAME: &'static str = "secret_sources";
+    /// A Vault that does not answer occupies a slot for each of its secrets, until the read times out.
+    const CONCURRENCY: usize = 64;
     /// Bounds the delay for what is not watched: the default limits, and the size of the project's other secrets.
     const RESYNC_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -184,11 +230,16 @@ impl Reconciler for SecretSources {
         cache.keys()
     }
 
-    fn plan(&self, cache: &SourceCache, secret: &ObjectRef, _now: Timestamp) -> Plan<Step> {
+    fn plan(&self, cache: &SourceCache, secret: &ObjectRef, now: Timestamp) -> Plan<Step> {
         let Some(step) = step_for(cache, secret) else {
             return Plan::converged();
         };
-        Plan::one("its source may have changed", step)
+
+        let next_read = match &step.source {
+            Source::Shared(_) => None,
+            Source::Vault(_) => step.vault.as_ref().map(|vault| now.plus(vault.interval())),
+        };
+        Plan::one("its source may have changed", step).with_requeue(next_read)
     }
 
     /// Reports convergence even after a commit, because the secret is then as current as it can be.

@@ -86,7 +86,7 @@ enum Suite {
     Monitoring,
     /// Tenant clusters respond through the gateway as they do directly, and get Argo CD's cluster Secrets
     Clients,
-    /// The real Argo CD, Keycloak, and OpenTofu's Kubernetes provider. Needs micromamba, mamba or conda
+    /// The real Argo CD, Keycloak, Vault, and OpenTofu's Kubernetes provider. Needs micromamba, mamba or conda
     Integrations,
     /// The AWS module against moto, and a module that runs in a tenant cluster. Needs micromamba, mamba or conda
     Clouds,

@@ -12,13 +12,14 @@ use crate::step::Step;
 
 const KUBERNETES_PROVIDER: &str = "terraform-provider-kubernetes";
 
-/// Installs Argo CD, Redis, OpenTofu's Kubernetes provider and Keycloak.
+/// Installs Argo CD, Redis, Vault, OpenTofu's Kubernetes provider and Keycloak.
 pub(crate) fn ensure() -> Result<()> {
     let versions = Versions::read()?;
     let prebuilt = &versions.prebuilt;
     for (name, package, version) in [
         ("argocd", "argocd-cli", &prebuilt.argocd),
         ("redis-server", "redis-server", &prebuilt.redis),
+        ("vault", "vault", &prebuilt.vault),
     ] {
         programs::ensure(name, version, |step, out| {
             conda::install(step, out, &[format!("{package}={version}")], &[name])

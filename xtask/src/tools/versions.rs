@@ -39,6 +39,7 @@ pub(super) struct PrebuiltVersions {
     pub(super) moto: String,
     pub(super) java: String,
     pub(super) maven: String,
+    pub(super) vault: String,
     pub(super) ray: String,
     pub(super) traefik: String,
     pub(super) prometheus: String,

@@ -10,6 +10,7 @@ use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
 use hanse_api::Conditions;
 use hanse_api::access::secret_source::{CONDITION_SYNCED, Source};
+use hanse_api::access::vault::{KvVersion, VaultPath};
 use hanse_api::access::{ProjectSecret, SecretSpec};
 use hanse_api::kinds::PROJECT_SECRETS;
 use hanse_api::name::{project_namespace, project_of_namespace};
@@ -58,8 +59,17 @@ pub(crate) struct FollowArgs {
     #[command(flatten)]
     secret: SecretArgs,
     /// Name of a shared secret that is granted to the project
-    #[arg(long, value_name = "SECRET")]
-    shared: String,
+    #[arg(long, value_name = "SECRET", conflicts_with_all = ["vault", "mount", "kv1"])]
+    shared: Option<String>,
+    /// Path of a secret in the project's Vault, below its mount
+    #[arg(long, value_name = "PATH", required_unless_present = "shared")]
+    vault: Option<String>,
+    /// Path at which the KV engine is mounted in Vault
+    #[arg(long, value_name = "PATH", default_value = "secret")]
+    mount: String,
+    /// Read from version 1 of the KV engine instead of version 2
+    #[arg(long)]
+    kv1: bool,
     #[command(flatten)]
     wait: TimeoutArgs,
 }
@@ -72,7 +82,14 @@ impl SecretArgs {
 
 impl FollowArgs {
     fn source(&self) -> Source {
-        Source::Shared(self.shared.clone())
+        if let Some(name) = &self.shared {
+            return Source::Shared(name.clone());
+        }
+        Source::Vault(VaultPath {
+            version: if self.kv1 { KvVersion::V1 } else { KvVersion::V2 },
+            mount: self.mount.clone(),
+            path: self.vault.clone().unwrap_or_default(),
+        })
     }
 }
 

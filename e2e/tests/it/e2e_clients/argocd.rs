@@ -51,9 +51,9 @@ fn check_fields(platform: &Installation) -> Result<()> {
     let forge = format!("kubectl patch project/shop --subresource status --type merge -p '{forged}'");
     ensure_fails(platform.run(&forge), "the server sets it")?;
     let on = json!({ "enabled": true });
-    let unsupported = json!({ "vault": on, "argoCD": { "sso": on, "project": on } });
+    let unsupported = json!({ "requirePreset": on, "argoCD": { "sso": on, "project": on } });
     let status = platform.run(&(patch("project/shop", &unsupported) + " --dry-run=server -o jsonpath={.status}"))?;
-    for field in ["spec.vault", "spec.argoCD.sso", "spec.argoCD.project"] {
+    for field in ["spec.requirePreset", "spec.argoCD.sso", "spec.argoCD.project"] {
         ensure!(status.contains(field), "{status}");
     }
     Ok(())

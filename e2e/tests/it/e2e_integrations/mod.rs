@@ -4,3 +4,4 @@ mod argocd;
 mod keycloak;
 mod opentofu;
 mod service;
+mod vault;

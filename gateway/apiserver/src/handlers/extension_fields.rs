@@ -70,14 +70,17 @@ const EXTENSIONS: &[(KindName, &[Extension])] = &[
     (kinds::OIDC_CLIENTS, &[Fields(&["public"])]),
     (
         kinds::PROJECTS,
-        &[Fields(&[
-            "invitations",
-            "limits",
-            "maintenanceWindow",
-            "onLostAccess",
-            "placementPolicy",
-            "residency",
-        ])],
+        &[
+            Fields(&[
+                "invitations",
+                "limits",
+                "maintenanceWindow",
+                "onLostAccess",
+                "placementPolicy",
+                "residency",
+            ]),
+            Member("vault", &[Fields(&["caCertificates"])]),
+        ],
     ),
     (kinds::SPACE_INSTANCES, INSTANCE),
     (kinds::SPACE_TEMPLATES, TEMPLATE),

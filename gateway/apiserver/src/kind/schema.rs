@@ -343,7 +343,7 @@ mod tests {
                 .is_some_and(|d| d.contains("Role"))
         );
         assert_eq!(
-            spec["properties"]["vault"][PRESERVE_UNKNOWN], true,
+            spec["properties"]["requirePreset"][PRESERVE_UNKNOWN], true,
             "unknown fields are preserved"
         );
         let vci = for_kind(&testing::TENANT_CLUSTER);
@@ -361,7 +361,7 @@ mod tests {
         let object = json!({
             "apiVersion": "x", "kind": "y", "surprise": 1,
             "metadata": { "name": "a", "labels": { "any": "thing" }, "nmae": "b" },
-            "spec": { "displayName": "x", "descriptn": "y", "vault": { "any": "thing" },
+            "spec": { "displayName": "x", "descriptn": "y", "requirePreset": { "any": "thing" },
                       "allowedClusters": [{ "name": "*" }, { "nme": "*" }] },
         });
         assert_eq!(

@@ -253,3 +253,59 @@ async fn following_a_shared_secret_needs_the_right_to_use_it() {
         .await
         .fails(422);
 }
+
+#[tokio::test]
+async fn only_project_administrators_choose_what_is_read_from_vault() {
+    let fixture = Fixture::start().await;
+    let bob = fixture.bob();
+    let make_bob = async |role: &str| {
+        let member = json!({ "kind": "User", "name": "bob", "clusterRole": format!("loft-management-project-{role}") });
+        fixture
+            .put(&PROJECTS, "", "default", json!({ "members": [member] }))
+            .await;
+    };
+    let follow = |path: &str| {
+        let annotations = json!({ "loft.sh/vault-kv-mount-path": "secret", "loft.sh/vault-kv-secret-path": path });
+        json!({ "metadata": { "name": "db", "annotations": annotations } })
+    };
+    let all = secrets("p-default", "projectsecrets");
+    let own = format!("{all}/db");
+
+    make_bob("admin").await;
+    bob.post(&all, &follow("../sys")).await.fails(422);
+    bob.post(&all, &follow("shop/db")).await.ok();
+
+    make_bob("user").await;
+    bob.merge(&own, &follow("shop/root")).await.fails(403);
+    bob.merge(&own, &json!({ "spec": { "displayName": "DB" } })).await.ok();
+    bob.delete(&own).await.ok();
+    bob.post(&all, &follow("shop/db")).await.fails(403);
+    bob.get("/kubernetes/management/api/v1/namespaces/p-default/secrets")
+        .await
+        .fails(403);
+}
+
+#[tokio::test]
+async fn vault_settings_are_checked_when_they_are_written() {
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
+    let projects = format!("{API}/projects");
+    for (field, value, expected) in [
+        ("address", json!("https://169.254.169.254"), "is not allowed"),
+        ("caCertificates", json!("none"), "must be PEM"),
+        (
+            "auth",
+            json!({ "token": PLAIN, "tokenSecretRef": { "name": "vault" } }),
+            "every member could read it",
+        ),
+    ] {
+        let mut vault = json!({
+            "enabled": true, "address": "https://vault.example.com", "auth": { "tokenSecretRef": { "name": "vault" } },
+        });
+        vault[field] = value;
+
+        let project = json!({ "metadata": { "name": "shop" }, "spec": { "vault": vault } });
+        let status = admin.post(&projects, &project).await.fails(422).to_string();
+        assert!(status.contains(expected) && !status.contains(PLAIN), "{status}");
+    }
+}

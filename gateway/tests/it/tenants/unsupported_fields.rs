@@ -13,7 +13,7 @@ async fn a_kind_with_conditions_names_unsupported_fields_until_they_are_removed(
     let fixture = Fixture::start().await;
     let admin = fixture.admin();
     for (plural, field, value, status) in [
-        ("projects", "vault", json!({ "enabled": true }), "False"),
+        ("projects", "requirePreset", json!({ "enabled": true }), "False"),
         ("clusters", "managementNamespace", json!("loft"), "True"),
     ] {
         let object = json!({ "metadata": { "name": "x" }, "spec": { field: value } });

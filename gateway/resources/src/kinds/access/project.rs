@@ -7,6 +7,7 @@ pub(crate) mod contents;
 pub(crate) mod invitations;
 pub(crate) mod quotas;
 pub(crate) mod subresources;
+mod vault;
 
 use crate::admission::{AnyObject, AuthzContext, Change, ServedCommand, TypedKind};
 use crate::columns::{Column, cell, wide_column};
@@ -132,6 +133,7 @@ impl TypedKind for Projects {
         let Change { old, new, written } = change;
         crate::kinds::fleet::residency::admit_project(authz, &change).await?;
         crate::kinds::fleet::placement::policy::admit_project(authz, &change).await?;
+        vault::admit_project(authz, old, new)?;
 
         if !written.is_update() {
             if !new.spec.access.is_empty() {

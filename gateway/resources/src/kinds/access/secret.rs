@@ -11,7 +11,7 @@ use hanse_api::access::secret_source::{self, CONDITION_SYNCED, Source};
 use hanse_api::access::{Principal, ProjectSecret, SecretSpec, secret};
 use hanse_api::kinds::{PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
 use hanse_api::meta::Object;
-use hanse_api::status::{ApiResult, Cause, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::validation::{MAX_PROJECTS, validate_project_secret, validate_shared_secret};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
@@ -182,6 +182,14 @@ async fn admit_source(authz: AuthzContext<'_>, old: &ProjectSecret, new: &Projec
             authz
                 .require("use", &SHARED_SECRETS, None, PLATFORM_NAMESPACE, Some(&name))
                 .await
+        }
+        Some(Source::Vault(_)) => {
+            let allowed = authz
+                .require("create", &PROJECT_SECRETS, Some("vault"), new.namespace(), None)
+                .await;
+            let message = "only a project's administrators may let a secret follow Vault, because it is read with the \
+                           project's token";
+            allowed.map_err(|_| Box::new(Status::new(Reason::Forbidden, message)))
         }
     }
 }
