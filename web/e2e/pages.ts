@@ -52,6 +52,7 @@ export const PAGES: Record<string, string> = {
   'project-allowed': '/projects/ml-research/allowed',
   'project-secrets': '/projects/ml-research/secrets',
   'project-integrations': '/projects/ml-research/integrations',
+  'project-vault': '/projects/ml-research/integrations?dialog=vault',
   'webhook-create': '/projects/ml-research/integrations?create=true',
   'project-audit': '/projects/ml-research/audit',
   'project-settings': '/projects/ml-research/settings',

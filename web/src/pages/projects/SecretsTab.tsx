@@ -19,7 +19,8 @@ import { projectNamespace } from '@/lib/tenant';
 import { terminatingReason } from './actions';
 import { AddKey } from './AddKey';
 import classes from './projects.module.css';
-import { decodeValue, encodeValue, redactSecret } from './secrets';
+import { decodeValue, describeSource, encodeValue, redactSecret, sourceKind, syncCondition } from './secrets';
+import { SourceFields, SourceNotice, SyncBadge } from './SecretSource';
 
 /** Stands for a hidden value. It has the same length for all, so that it reveals nothing. */
 const MASK = '••••••••••••';
@@ -28,6 +29,15 @@ const COLUMNS: Column<ProjectSecret>[] = [
   { id: 'name', header: 'Name', width: 170, value: ({ metadata }) => metadata.name },
   { id: 'description', header: 'Description', value: ({ spec }) => spec?.description || spec?.displayName },
   { id: 'keys', header: 'Keys', value: ({ spec }) => Object.keys(spec?.data ?? {}).join(', ') },
+  { id: 'source', header: 'Source', value: describeSource },
+  {
+    id: 'status',
+    header: 'Status',
+    width: 110,
+    unsearchable: true,
+    value: (secret) => syncCondition(secret)?.status,
+    cell: (secret) => <SyncBadge secret={secret} />,
+  },
   {
     id: 'owner',
     header: 'Owner',
@@ -143,7 +153,10 @@ function SecretDrawer({ secret, onEdit, onClose }: { secret: ProjectSecret; onEd
             Edit
           </ActionButton>
         </Group>
-        {values.length === 0 && <EmptyState title="No values yet">Edit the secret to add a key.</EmptyState>}
+        <SourceNotice secret={secret} />
+        {values.length === 0 && sourceKind(secret) === 'None' && (
+          <EmptyState title="No values yet">Edit the secret to add a key.</EmptyState>
+        )}
         {values.map(([key, value]) => (
           <Value key={`${metadata.uid}/${key}`} name={key} base64={value} stored />
         ))}
@@ -227,7 +240,8 @@ function SecretForm({ secret, onClose }: { secret: ProjectSecret; onClose: () =>
       {editor.isNew && <TextInput label="Name" required data-autofocus {...editor.text('metadata.name')} />}
       <TextInput label="Display name" {...editor.text('spec.displayName')} />
       <TextInput label="Description" {...editor.text('spec.description')} />
-      <Values editor={editor} />
+      <SourceFields editor={editor} />
+      {sourceKind(editor.draft) === 'None' && <Values editor={editor} />}
       <Notice tone="neutral">Every member with the role User or Admin can read these values.</Notice>
     </FormDrawer>
   );

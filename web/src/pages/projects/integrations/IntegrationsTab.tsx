@@ -10,6 +10,7 @@ import { EmptyState, ErrorNotice, Notice } from '@/components/states';
 import { sentence } from '@/lib/format';
 import { paths } from '@/lib/paths';
 import { projectNamespace } from '@/lib/tenant';
+import { VaultCard } from './VaultCard';
 import { Webhooks } from './Webhooks';
 
 /** Label of the tenant clusters that are registered with Argo CD. */
@@ -19,6 +20,7 @@ export function IntegrationsTab({ project }: { project: Project }) {
   return (
     <>
       <Webhooks project={project} />
+      <VaultCard project={project} />
       {project.spec?.argoCD?.enabled === true ? (
         <ArgoCd project={project} />
       ) : (
