@@ -119,6 +119,8 @@ export const PAGES: Record<string, string> = {
   'role-assignments': '/access/roles/loft-management-project-user/assignments',
   'access-keys': '/access/keys',
   'access-key-create': '/access/keys?create=true',
+  'shared-secrets': '/access/secrets',
+  'shared-secret-create': '/access/secrets?create=true',
   'identity-providers': '/access/providers',
   'identity-provider-create': '/access/providers?create=true',
   'permission-checks': '/access/review?project=ml-research&user=chen',

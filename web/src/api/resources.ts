@@ -55,11 +55,16 @@ export function resource<T extends KubeObject>(apiVersion: string, kind: string,
 const LOFT = 'management.loft.sh/v1';
 const HANSE = 'hanse.dev/v1';
 
+/** Namespace of the objects that belong to the installation. */
+export const PLATFORM_NAMESPACE = 'vcluster-platform';
+
 export const TENANTS = resource<Tenant>(LOFT, 'VirtualClusterInstance', 'virtualclusterinstances');
 export const SPACES = resource<Space>(LOFT, 'SpaceInstance', 'spaceinstances');
 export const TEMPLATES = resource<Template>(LOFT, 'VirtualClusterTemplate', 'virtualclustertemplates');
 export const PROJECTS = resource<Project>(LOFT, 'Project', 'projects');
 export const PROJECT_SECRETS = resource<ProjectSecret>(LOFT, 'ProjectSecret', 'projectsecrets');
+/** A shared secret has the fields of a project secret, so the two share the code for their values. */
+export const SHARED_SECRETS = resource<ProjectSecret>(LOFT, 'SharedSecret', 'sharedsecrets');
 export const CLUSTERS = resource<Cluster>(LOFT, 'Cluster', 'clusters');
 export const USERS = resource<User>(LOFT, 'User', 'users');
 export const TEAMS = resource<Team>(LOFT, 'Team', 'teams');

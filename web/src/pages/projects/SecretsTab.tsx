@@ -1,15 +1,14 @@
-import { ActionIcon, Drawer, Group, Stack, Text, Textarea, TextInput, Title } from '@mantine/core';
-import { Eye, EyeOff, KeyRound, Pencil, Plus, Trash2, X } from 'lucide-react';
-import { useState } from 'react';
+import { Drawer, Group, Stack, Text, TextInput, Title } from '@mantine/core';
+import { KeyRound, Pencil, Plus, Trash2 } from 'lucide-react';
 import { useList } from '@/api/live';
 import { objectKey, PROJECT_SECRETS, type Project, type ProjectSecret } from '@/api/resources';
 import { remove } from '@/api/write';
 import { ActionButton, ActionMenuItem } from '@/components/actions';
 import { Age } from '@/components/Age';
-import { CodeBlock, CopyIcon } from '@/components/CodeBlock';
+import { CodeBlock } from '@/components/CodeBlock';
 import { confirm } from '@/components/ConfirmDialog';
 import { FormDrawer } from '@/components/editor/ObjectForm';
-import { useEditor, type Editor } from '@/components/editor/useEditor';
+import { useEditor } from '@/components/editor/useEditor';
 import { Owner } from '@/components/Owner';
 import { EmptyState, Notice } from '@/components/states';
 import { DataTable, type Column } from '@/components/table/DataTable';
@@ -17,13 +16,9 @@ import { command } from '@/lib/format';
 import { useSearchParams } from '@/lib/navigation';
 import { projectNamespace } from '@/lib/tenant';
 import { terminatingReason } from './actions';
-import { AddKey } from './AddKey';
-import classes from './projects.module.css';
-import { decodeValue, describeSource, encodeValue, redactSecret, sourceKind, syncCondition } from './secrets';
+import { describeSource, redactSecret, sourceKind, syncCondition } from './secrets';
 import { SourceFields, SourceNotice, SyncBadge } from './SecretSource';
-
-/** Stands for a hidden value. It has the same length for all, so that it reveals nothing. */
-const MASK = '••••••••••••';
+import { Value, Values } from './SecretValues';
 
 const COLUMNS: Column<ProjectSecret>[] = [
   { id: 'name', header: 'Name', width: 170, value: ({ metadata }) => metadata.name },
@@ -170,64 +165,6 @@ function SecretDrawer({ secret, onEdit, onClose }: { secret: ProjectSecret; onEd
   );
 }
 
-interface ValueProps {
-  name: string;
-  base64: string;
-  /** True if the value came from the server. It then enters the page only when the user asks to see it. */
-  stored: boolean;
-  error?: string;
-  /** Makes the value editable. `undefined` removes the key. */
-  onChange?: (base64: string | undefined) => void;
-}
-
-function Value({ name, base64, stored, error, onChange }: ValueProps) {
-  const [shown, setShown] = useState(false);
-  // Text that the user types may pass through the stored value, and must not vanish then.
-  const [typed, setTyped] = useState(false);
-
-  const text = decodeValue(base64);
-  const isWithheld = stored && !shown && !typed;
-  const visible = text ?? base64;
-  // Typing replaces a value that is withheld, so a user can change it without seeing it.
-  const withheld = onChange ? '' : MASK;
-
-  return (
-    <Textarea
-      label={name}
-      className={classes.value}
-      wrapperProps={{ 'data-hidden': (!shown && !isWithheld) || undefined }}
-      description={shown && text === undefined && 'This value is not text. It is shown in base64.'}
-      value={isWithheld ? withheld : visible}
-      placeholder={isWithheld ? 'Unchanged. Type to replace it' : undefined}
-      readOnly={!onChange || (shown && text === undefined)}
-      rows={shown ? Math.min(visible.split('\n').length, 10) : 1}
-      autoFocus={!stored && base64 === ''}
-      autoComplete="off"
-      spellCheck={false}
-      error={error}
-      onChange={({ currentTarget }) => {
-        setTyped(true);
-        onChange?.(encodeValue(currentTarget.value));
-      }}
-      inputContainer={(input) => (
-        <Group gap={4} wrap="nowrap">
-          <div style={{ flex: 1 }}>{input}</div>
-          <ActionIcon size={26} aria-label={`${shown ? 'Hide' : 'Show'} ${name}`} onClick={() => setShown(!shown)}>
-            {shown ? <EyeOff size={14} /> : <Eye size={14} />}
-          </ActionIcon>
-          {onChange ? (
-            <ActionIcon size={26} aria-label={`Remove ${name}`} onClick={() => onChange(undefined)}>
-              <X size={14} />
-            </ActionIcon>
-          ) : (
-            <CopyIcon text={visible} label={name} />
-          )}
-        </Group>
-      )}
-    />
-  );
-}
-
 function SecretForm({ secret, onClose }: { secret: ProjectSecret; onClose: () => void }) {
   const editor = useEditor(PROJECT_SECRETS, secret);
   return (
@@ -244,33 +181,5 @@ function SecretForm({ secret, onClose }: { secret: ProjectSecret; onClose: () =>
       {sourceKind(editor.draft) === 'None' && <Values editor={editor} />}
       <Notice tone="neutral">Every member with the role User or Admin can read these values.</Notice>
     </FormDrawer>
-  );
-}
-
-function Values({ editor }: { editor: Editor<ProjectSecret> }) {
-  const data = editor.draft.spec?.data ?? {};
-  const set = (key: string, value: string | undefined) => editor.set(['spec', 'data', key], value);
-
-  return (
-    <Stack gap={8} mt={8}>
-      <Title order={3}>Values</Title>
-      {Object.entries(data).map(([key, value]) => (
-        <Value
-          key={key}
-          name={key}
-          base64={value}
-          stored={value === editor.original.spec?.data?.[key]}
-          error={editor.errorAt(`spec.data[${key}]`)}
-          onChange={(next) => set(key, next)}
-        />
-      ))}
-      <AddKey
-        label="New key"
-        placeholder="Key, such as password"
-        action="Add key"
-        existing={Object.keys(data)}
-        onAdd={(key) => set(key, '')}
-      />
-    </Stack>
   );
 }
