@@ -51,3 +51,32 @@ test('a project secret follows a shared secret, and keeps its value when that is
   expect(await copied()).toEqual({ password: btoa('two') });
   await api('DELETE', `${LOFT}/projects/${name}`);
 });
+
+test('an administrator gives a user a role in a connected cluster, extends it and takes it away', async ({
+  page,
+  api,
+}) => {
+  const name = uniqueName('operators');
+  const dialog = page.getByRole('dialog');
+  const row = page.getByRole('row', { name });
+  await page.goto('/ui/');
+  await page.getByRole('link', { name: 'Cluster access' }).click();
+  await page.getByRole('button', { name: 'Create cluster access' }).click();
+  await dialog.getByRole('textbox', { name: /^Name/ }).fill(name);
+  await addTag(dialog, 'Clusters', 'lab');
+  await addTag(dialog, 'Users', 'bob');
+  await dialog.getByRole('button', { name: 'Create', exact: true }).click();
+  await expect(row).toContainText('bob');
+
+  await row.getByRole('button', { name, exact: true }).click();
+  await addTag(dialog, 'Roles', 'edit');
+  await dialog.getByRole('button', { name: 'Save' }).click();
+  await expect(row).toContainText('view, edit');
+  expect((await api('GET', `${LOFT}/clusteraccesses/${name}`)).spec).toMatchObject({
+    clusters: ['lab'],
+    localClusterAccessTemplate: {
+      spec: { users: [{ user: 'bob' }], clusterRoles: [{ name: 'view' }, { name: 'edit' }] },
+    },
+  });
+  await deleteRow(page, name, 'cluster access');
+});

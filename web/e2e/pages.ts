@@ -117,6 +117,8 @@ export const PAGES: Record<string, string> = {
   'role-create': '/access/roles?create=true',
   role: '/access/roles/loft-management-project-user',
   'role-assignments': '/access/roles/loft-management-project-user/assignments',
+  'cluster-access': '/access/clusters',
+  'cluster-access-create': '/access/clusters?create=true',
   'access-keys': '/access/keys',
   'access-key-create': '/access/keys?create=true',
   'shared-secrets': '/access/secrets',

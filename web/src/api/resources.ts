@@ -34,6 +34,7 @@ export type Project = ObjectOf<'sh.loft.management.v1.Project'>;
 export type OwnerRef = NonNullable<NonNullable<Project['spec']>['owner']>;
 export type ProjectSecret = ObjectOf<'sh.loft.management.v1.ProjectSecret'>;
 export type Cluster = ObjectOf<'sh.loft.management.v1.Cluster'>;
+export type ClusterAccess = ObjectOf<'sh.loft.management.v1.ClusterAccess'>;
 export type User = ObjectOf<'sh.loft.management.v1.User'>;
 export type Team = ObjectOf<'sh.loft.management.v1.Team'>;
 export type Role = ObjectOf<'sh.loft.management.v1.ClusterRoleTemplate'>;
@@ -66,6 +67,7 @@ export const PROJECT_SECRETS = resource<ProjectSecret>(LOFT, 'ProjectSecret', 'p
 /** A shared secret has the fields of a project secret, so the two share the code for their values. */
 export const SHARED_SECRETS = resource<ProjectSecret>(LOFT, 'SharedSecret', 'sharedsecrets');
 export const CLUSTERS = resource<Cluster>(LOFT, 'Cluster', 'clusters');
+export const CLUSTER_ACCESSES = resource<ClusterAccess>(LOFT, 'ClusterAccess', 'clusteraccesses');
 export const USERS = resource<User>(LOFT, 'User', 'users');
 export const TEAMS = resource<Team>(LOFT, 'Team', 'teams');
 export const ROLES = resource<Role>(LOFT, 'ClusterRoleTemplate', 'clusterroletemplates');

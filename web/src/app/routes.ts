@@ -3,6 +3,7 @@ import {
   BookOpen,
   Boxes,
   Coins,
+  DoorOpen,
   FolderKanban,
   Globe,
   Gpu,
@@ -65,6 +66,7 @@ export const ROUTES: Record<string, Load> = {
   '/access/teams/$name/{-$tab}': () => import('@/pages/access/TeamPage'),
   '/access/roles': () => import('@/pages/access/RolesPage'),
   '/access/roles/$name/{-$tab}': () => import('@/pages/access/RolePage'),
+  '/access/clusters': () => import('@/pages/access/ClusterAccessPage'),
   '/access/keys': () => import('@/pages/access/AccessKeysPage'),
   '/access/secrets': () => import('@/pages/shared-secrets/SharedSecretsPage'),
   '/access/providers': () => import('@/pages/access/ProvidersPage'),
@@ -127,6 +129,7 @@ export const NAVIGATION: { title?: string; items: NavigationItem[] }[] = [
       { label: 'Users', to: '/access/users', icon: User, key: 'u', requires: list(api.USERS) },
       { label: 'Teams', to: '/access/teams', icon: Users, requires: list(api.TEAMS) },
       { label: 'Roles', to: '/access/roles', icon: ShieldCheck, requires: list(api.ROLES) },
+      { label: 'Cluster access', to: '/access/clusters', icon: DoorOpen, requires: list(api.CLUSTER_ACCESSES) },
       { label: 'Access keys', to: '/access/keys', icon: KeyRound, key: 'k' },
       {
         label: 'Shared secrets',
