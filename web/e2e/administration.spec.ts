@@ -80,3 +80,31 @@ test('an administrator gives a user a role in a connected cluster, extends it an
   });
   await deleteRow(page, name, 'cluster access');
 });
+
+test('a new version of a space template leaves the previous one as it is', async ({ page, api }) => {
+  const name = uniqueName('namespace');
+  const dialog = page.getByRole('dialog');
+  const row = page.getByRole('row', { name });
+  const objects = dialog.getByRole('textbox', { name: 'Objects' });
+  const first = 'apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: first\n';
+  const second = first.replace('first', 'second');
+  await page.goto('/ui/space-templates?create=true');
+  await dialog.getByRole('textbox', { name: /^Name/ }).fill(name);
+  await objects.fill(first);
+  await dialog.getByRole('button', { name: 'Add parameter' }).click();
+  await dialog.getByRole('textbox', { name: /^Variable/ }).fill('size');
+  await dialog.getByRole('button', { name: 'Create', exact: true }).click();
+  await expect(row).toContainText('1.0.0');
+
+  await row.getByRole('button', { name, exact: true }).click();
+  await objects.fill(second);
+  await dialog.getByRole('button', { name: 'New version' }).click();
+  await dialog.getByRole('button', { name: 'Save' }).click();
+  await expect(row).toContainText('1.1.0');
+  const parameters = [{ variable: 'size' }];
+  expect((await api('GET', `${LOFT}/spacetemplates/${name}`)).spec.versions).toMatchObject([
+    { version: '1.0.0', parameters, template: { objects: first } },
+    { version: '1.1.0', parameters, template: { objects: second } },
+  ]);
+  await deleteRow(page, name, 'space template');
+});

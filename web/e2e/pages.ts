@@ -66,6 +66,8 @@ export const PAGES: Record<string, string> = {
   'template-tenants': '/templates/ml-workspace/tenants',
   'template-rollout': '/templates/ml-workspace/rollout',
   'template-settings': '/templates/ml-workspace/settings',
+  'space-templates': '/space-templates',
+  'space-template-create': '/space-templates?create=true',
   load: '/load',
   cost: '/cost',
   prices: '/cost/prices',

@@ -62,6 +62,7 @@ export const PLATFORM_NAMESPACE = 'vcluster-platform';
 export const TENANTS = resource<Tenant>(LOFT, 'VirtualClusterInstance', 'virtualclusterinstances');
 export const SPACES = resource<Space>(LOFT, 'SpaceInstance', 'spaceinstances');
 export const TEMPLATES = resource<Template>(LOFT, 'VirtualClusterTemplate', 'virtualclustertemplates');
+export const SPACE_TEMPLATES = resource<Template>(LOFT, 'SpaceTemplate', 'spacetemplates');
 export const PROJECTS = resource<Project>(LOFT, 'Project', 'projects');
 export const PROJECT_SECRETS = resource<ProjectSecret>(LOFT, 'ProjectSecret', 'projectsecrets');
 /** A shared secret has the fields of a project secret, so the two share the code for their values. */

@@ -10,6 +10,7 @@ import {
   HardDrive,
   KeyRound,
   LayoutDashboard,
+  LayoutPanelTop,
   LayoutTemplate,
   LifeBuoy,
   LockKeyhole,
@@ -47,6 +48,7 @@ export const ROUTES: Record<string, Load> = {
   '/projects/$name/{-$tab}': () => import('@/pages/projects/ProjectPage'),
   '/templates': () => import('@/pages/templates/TemplatesPage'),
   '/templates/$name/{-$tab}': () => import('@/pages/templates/TemplatePage'),
+  '/space-templates': () => import('@/pages/spaces/SpaceTemplatesPage'),
   '/load': () => import('@/pages/load/LoadPage'),
   '/cost/{-$tab}': () => import('@/pages/cost/CostPage'),
 
@@ -108,6 +110,7 @@ export const NAVIGATION: { title?: string; items: NavigationItem[] }[] = [
       { label: 'Apps', to: '/apps', icon: Package },
       { label: 'Projects', to: '/projects', icon: FolderKanban, key: 'p' },
       { label: 'Templates', to: '/templates', icon: LayoutTemplate, key: 'm' },
+      { label: 'Space templates', to: '/space-templates', icon: LayoutPanelTop, requires: list(api.SPACE_TEMPLATES) },
       { label: 'Load', to: '/load', icon: Activity },
       { label: 'Cost', to: '/cost', icon: Coins },
     ],

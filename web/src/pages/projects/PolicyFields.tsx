@@ -1,9 +1,8 @@
 import { Select, Stack, Switch, TagsInput } from '@mantine/core';
 import { useList } from '@/api/live';
-import { CLUSTERS, TEMPLATES, type KubeObject, type Project, type Resource } from '@/api/resources';
+import { CLUSTERS, SPACE_TEMPLATES, TEMPLATES, type KubeObject, type Project, type Resource } from '@/api/resources';
 import { useCan } from '@/api/session';
 import type { Editor } from '@/components/editor/useEditor';
-import { SPACE_TEMPLATES } from '../spaces/space';
 import {
   ALL,
   allowedClusters,

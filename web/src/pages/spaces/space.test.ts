@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { SPACES, type Space, type Template } from '@/api/resources';
 import { tenantAction, tenantCommand, tenantPath } from '../tenant/tenant';
-import { withTemplate } from './space';
+import { countByTemplate, withTemplate } from './space';
 
 const SPACE: Space = {
   kind: 'SpaceInstance',
@@ -29,4 +29,13 @@ test.each([
     description: 'kept',
     ...spec,
   });
+});
+
+test('a template counts its spaces, apart from those that are being deleted', () => {
+  const space = (template: string, deletionTimestamp?: string): Space => ({
+    metadata: { name: 'dev', deletionTimestamp },
+    spec: { templateRef: { name: template } },
+  });
+  const spaces = [space('a'), space('a'), space('b', '2027-01-01T00:00:00Z'), { metadata: { name: 'inline' } }];
+  expect([...countByTemplate(spaces)]).toEqual([['a', 2]]);
 });

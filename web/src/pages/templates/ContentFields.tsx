@@ -58,7 +58,8 @@ export function useContentViews(editor: Editor<Template>, index: number) {
   };
 }
 
-function TemplateText({
+/** The editor for a text of a template, which may contain expressions. */
+export function TemplateText({
   editor,
   path,
   label,

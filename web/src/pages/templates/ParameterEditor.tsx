@@ -42,7 +42,7 @@ export function ParameterEditor({ editor, path }: Props) {
   return (
     <Stack gap={8}>
       {parameters.length === 0 && (
-        <Text c="dimmed">A parameter is a value that users choose when they create a tenant cluster.</Text>
+        <Text c="dimmed">A parameter is a value that users choose when they use the template.</Text>
       )}
       {parameters.map((parameter, index) => {
         const name = parameter.variable || 'New parameter';
