@@ -103,6 +103,11 @@ pub(crate) fn preserved_field(json_type: &str, description: &str) -> Value {
     }
 }
 
+/// Returns the schema of an object with any fields.
+pub(crate) fn any_object(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    schemars::json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
+}
+
 pub(crate) const fn is_zero(number: &i64) -> bool {
     *number == 0
 }

@@ -58,11 +58,16 @@ impl Destination {
         }
     }
 
+    /// Sends a request with the identity of this destination.
+    pub(crate) async fn send(&self, request: Request<Body>) -> ApiResult<Response<Body>> {
+        forward_as(&self.target, &self.identity, request).await
+    }
+
     async fn forward(&self, request: Request<Incoming>) -> ApiResult<Response<Body>> {
         if let Some(guard) = self.guard.as_ref().filter(|_| request.method() == http::Method::DELETE) {
             guard.admit_delete(&self.target, &self.identity, request.uri()).await?;
         }
-        forward_as(&self.target, &self.identity, request.map(incoming_body)).await
+        self.send(request.map(incoming_body)).await
     }
 }
 

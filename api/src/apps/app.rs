@@ -1,5 +1,6 @@
-//! `management.loft.sh/v1` App: a Helm chart or manifests in the catalog, with parameters and versions.
+//! `management.loft.sh/v1` App: a Helm chart, manifests or a script in the catalog, with parameters and versions.
 
+use super::script::Script;
 use crate::access::{AccessEntry, Owner};
 use crate::meta::{Object, is_default};
 use crate::tenants::Parameter;
@@ -77,7 +78,7 @@ pub struct AppDefinition {
     /// URL of an icon.
     #[serde(skip_serializing_if = "is_default")]
     pub icon: String,
-    /// The chart or the manifests.
+    /// The chart, the manifests or the script.
     #[serde(skip_serializing_if = "is_default")]
     pub config: ReleaseConfig,
     /// If true, a deployment succeeds only once its objects are ready.
@@ -91,7 +92,7 @@ pub struct AppDefinition {
     pub parameters: Vec<Parameter>,
 }
 
-/// The content of a Helm release. Exactly one of `chart` and `manifests` is set.
+/// The content of a Helm release. Exactly one of `chart`, `manifests` and `bash` is set.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ReleaseConfig {
@@ -104,16 +105,26 @@ pub struct ReleaseConfig {
     /// Helm values as YAML. If the app has parameters, this is a Go template that can read them.
     #[serde(skip_serializing_if = "is_default")]
     pub values: String,
-    /// A script, which is stored but never run. [`crate::compatibility::fields`] has its schema.
+    /// A script that runs as a Job in the destination.
     #[serde(skip_serializing_if = "is_default")]
-    #[schemars(skip)]
-    pub bash: Option<Value>,
+    pub bash: Option<Box<Script>>,
 }
 
 impl ReleaseConfig {
-    /// Returns true if it has a chart or manifests.
+    /// Returns true if it has a chart, manifests or a script.
     pub fn is_installable(&self) -> bool {
-        self.chart != AppChart::default() || !self.manifests.is_empty()
+        self.chart != AppChart::default() || self.template().is_some()
+    }
+
+    /// Returns the script, unless it is empty.
+    pub fn script(&self) -> Option<&Script> {
+        self.bash.as_deref().filter(|bash| !is_default(*bash))
+    }
+
+    /// Returns the text that helm renders in place of a chart: the script or the manifests.
+    pub fn template(&self) -> Option<&str> {
+        let text = self.script().map_or(&self.manifests, |bash| &bash.script);
+        (!text.is_empty()).then_some(text.as_str())
     }
 }
 

@@ -4,10 +4,10 @@ use super::app::AppDefinition;
 use crate::access::grantors::Grantors;
 use crate::access::{AccessEntry, Owner};
 use crate::kinds::{CLUSTERS, KindName, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
-use crate::meta::{Condition, Object, is_default};
+use crate::meta::{Condition, Object, any_object, is_default};
 use crate::time::Timestamp;
 use hanse_meta::Conditions;
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -72,10 +72,6 @@ impl AppInstanceSpec {
     pub fn owner(&self) -> Owner {
         self.owner.clone().unwrap_or_default()
     }
-}
-
-fn any_object(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
 }
 
 /// Returns the name of the Helm release of `instance`.
@@ -301,6 +297,9 @@ pub struct AppResult {
     /// Helm revision that was deployed.
     #[serde(skip_serializing_if = "is_default")]
     pub revision: u32,
+    /// The last 4 KiB of the output, if the app is a script.
+    #[serde(skip_serializing_if = "is_default")]
+    pub log: String,
 }
 
 impl AppResult {
@@ -310,7 +309,7 @@ impl AppResult {
             reason: reason.to_owned(),
             message: message.into(),
             retryable: true,
-            revision: 0,
+            ..Self::default()
         }
     }
 

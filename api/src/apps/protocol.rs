@@ -5,6 +5,7 @@
 
 use super::app::AppChart;
 use super::app_instance::{AppInstanceStatus, AppResult};
+use super::script::{ScriptRun, log_tail};
 use crate::access::Principal;
 use crate::fleet::intent::AppTask;
 use crate::time::Timestamp;
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// Path of both store calls. Their body is an [`AppCall`].
 pub const APP_CALL_PATH: &str = "/hanse.dev.Apps/Call";
 /// Maximum size of an [`AppCall`] in bytes.
-pub const MAX_CALL_BYTES: usize = 16 << 10;
+pub const MAX_CALL_BYTES: usize = 32 << 10;
 /// Maximum size of an [`AppJob`] in bytes.
 pub const MAX_JOB_BYTES: usize = 8 << 20;
 /// Maximum number of tasks in an intent.
@@ -57,6 +58,8 @@ pub struct AppContent {
     pub trusted_source: bool,
     /// The manifests, unless there is a chart.
     pub manifests: String,
+    /// Set if the manifests run a script.
+    pub script: Option<ScriptRun>,
     /// YAML documents of values. Later ones override earlier ones.
     pub values: Vec<String>,
     /// True if the objects must become ready.
@@ -84,6 +87,8 @@ pub fn record_result(status: &mut AppInstanceStatus, mut result: AppResult, now:
             .map(|c| if c.is_control() { ' ' } else { c })
             .collect();
     }
+    result.log = log_tail(&result.log);
+
     if result.is_success() {
         status.revision = result.revision;
         status.deploy_attempts = 0;

@@ -3,9 +3,10 @@
 use super::app::{AppChart, AppDefinition, AppSpec, ReleaseConfig};
 use super::app_instance::{AppInstance, DestinationKind, release_name};
 use super::dependencies::MAX_DEPENDENCIES;
+use super::script::Script;
 use crate::compatibility::{Finding, Impact};
 use crate::duration::parse_duration;
-use crate::name::{check_label, check_subdomain};
+use crate::name::{SUBDOMAIN_MAX, check_label, check_subdomain};
 use crate::semver::is_range;
 use crate::status::Cause;
 use std::time::Duration;
@@ -74,6 +75,25 @@ impl Checker<'_> {
         );
     }
 
+    fn script(&mut self, bash: &Script) {
+        let has_text = (1..=MAX_TEXT_BYTES).contains(&bash.script.len());
+        self.require(has_text, "config.bash.script", "must be a script of at most 256 KiB");
+
+        let is_name = |text: &str| {
+            text.len() <= SUBDOMAIN_MAX && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:@".contains(c))
+        };
+        self.require(
+            is_name(&bash.image),
+            "config.bash.image",
+            "must be the name of a container image",
+        );
+        self.require(
+            is_name(&bash.cluster_role),
+            "config.bash.clusterRole",
+            "must be the name of a ClusterRole",
+        );
+    }
+
     pub(super) fn chart(&mut self, chart: &AppChart) {
         let chart = &chart.normalized();
         let is_word = |text: &str| {
@@ -124,8 +144,16 @@ fn check_definition(path: &str, definition: &AppDefinition, causes: &mut Vec<Cau
     let mut check = Checker { path, causes };
     let config = &definition.config;
     let has_chart = config.chart != AppChart::default();
-    let message = "must have either a chart or manifests; bash scripts are not supported";
-    check.require(has_chart == config.manifests.is_empty(), "config", message);
+    let sources = [has_chart, !config.manifests.is_empty(), config.script().is_some()];
+    let has_one_source = sources.into_iter().filter(|is_set| *is_set).count() == 1;
+    check.require(
+        has_one_source,
+        "config",
+        "must have exactly one of chart, manifests and bash",
+    );
+    if let Some(script) = config.script() {
+        check.script(script);
+    }
 
     for (field, text) in [
         ("config.manifests", &config.manifests),
@@ -145,9 +173,9 @@ fn check_definition(path: &str, definition: &AppDefinition, causes: &mut Vec<Cau
 /// Returns the errors of an app.
 pub fn validate_app(spec: &AppSpec) -> Vec<Cause> {
     let mut causes = Vec::new();
-    // A script or a deprecated field is stored and reported, so that a catalog can be imported as a whole.
+    // A deprecated field is stored and reported, so that a catalog can be imported as a whole.
     let is_deprecated = spec.other.contains_key("helm") || spec.other.contains_key("manifests");
-    let is_unsupported = |config: &ReleaseConfig| !config.is_installable() && (config.bash.is_some() || is_deprecated);
+    let is_unsupported = |config: &ReleaseConfig| !config.is_installable() && is_deprecated;
 
     let config = &spec.definition.config;
     if (spec.versions.is_empty() || *config != ReleaseConfig::default()) && !is_unsupported(config) {

@@ -56,12 +56,6 @@ const APP: &[Field] = &[field(
     "the log of a deployment has only Helm's output",
 )];
 const APP_CONFIG: &[Field] = &[
-    field(
-        "bash",
-        "object",
-        Lost,
-        "scripts are not run; put the script into a Job in config.manifests",
-    ),
     field("parameters", "string", Harmless, "each instance has its own parameters"),
     field("annotations", "object", Harmless, "releases have no annotations"),
 ];

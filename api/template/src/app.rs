@@ -1,6 +1,7 @@
 //! Versions, parameters and values of apps. They follow the same rules as those of templates.
 
-use crate::error::{RENDER_ERROR, TemplateError};
+use crate::error::{PARAMETER_ERROR, RENDER_ERROR, TemplateError};
+use crate::parameters::field_of;
 use crate::rendering::{BuiltIns, render_values};
 use hanse_api::Cause;
 use hanse_api::apps::app::{AppDefinition, AppSpec, AppVersion};
@@ -64,7 +65,7 @@ pub fn values(
     built_ins: BuiltIns<'_>,
 ) -> Result<Vec<String>, TemplateError> {
     if !definition.config.is_installable() {
-        let message = "the app has neither a chart nor manifests, and bash scripts are not run; choose another app";
+        let message = "the app has no chart, manifests or script; choose another app";
         return Err(TemplateError::new(
             RENDER_ERROR,
             vec![Cause::invalid("spec.templateRef", message)],
@@ -83,11 +84,44 @@ pub fn values(
     };
     let mut documents = vec![own_values, arguments.to_string()];
     // The schema of a chart may reject values that it does not know.
-    if !definition.config.manifests.is_empty() {
+    if definition.config.template().is_some() {
         let (loft, _) = render_values("loft: {{ toJson .Values.loft }}", &[], "", built_ins)?;
         documents.push(loft);
     }
     Ok(documents)
+}
+
+/// Checks the parameters of a script that has more rights than the user who may have chosen them.
+///
+/// # Errors
+///
+/// Returns an error for a parameter that a shell could read as a command, unless the app's author has restricted it.
+pub fn check_script_parameters(
+    definition: &AppDefinition,
+    parameters: &Map<String, Value>,
+) -> Result<(), TemplateError> {
+    let given = json!(parameters).to_string();
+    let (_, arguments) = render_values("", &definition.parameters, &given, BuiltIns::default()).map_err(about_app)?;
+
+    let is_word = |text: &str| {
+        text.chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-_./:@+,".contains(c))
+    };
+    for parameter in &definition.parameters {
+        let value = parameter
+            .variable
+            .split('.')
+            .fold(&arguments, |parent, key| &parent[key]);
+        let text = value.as_str().unwrap_or_default();
+        let is_restricted = !parameter.options.is_empty() || !parameter.validation.is_empty();
+        if !is_restricted && text != parameter.default_value && !is_word(text) {
+            let message = "a script in a definition takes only letters, digits and -_./:@+, as free text; remove the \
+                           other characters, or give the app's parameter options or a validation";
+            let cause = Cause::invalid(field_of(&parameter.variable), message);
+            return Err(TemplateError::new(PARAMETER_ERROR, vec![cause]));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the values if they are a template. Without parameters they are not, so that the values of a definition's
@@ -140,5 +174,23 @@ mod tests {
         let documents = render(definition, json!({})).unwrap();
         assert_eq!(documents[0], "a: '{{ .Release.Name }}'");
         assert!(documents[2].contains(r#""project":"shop""#), "{documents:?}");
+    }
+
+    #[test]
+    fn free_text_of_a_script_cannot_be_a_command() {
+        let definition = json!({ "config": { "bash": { "script": "id" } }, "parameters": [
+            { "variable": "repo.url" }, { "variable": "title", "defaultValue": "My shop" },
+            { "variable": "note", "validation": "^[a-z ]*$" },
+        ]});
+        let definition: AppDefinition = serde_json::from_value(definition).unwrap();
+        for (parameters, is_accepted) in [
+            (json!({ "repo.url": "https://example.com/a.git", "note": "a b" }), true),
+            (json!({ "repo.url": "$(id)" }), false),
+            (json!({ "repo": { "url": "a; id" } }), false),
+            (json!({ "title": "a --as admin" }), false),
+        ] {
+            let checked = check_script_parameters(&definition, parameters.as_object().unwrap());
+            assert_eq!(checked.is_ok(), is_accepted, "{parameters}");
+        }
     }
 }

@@ -3,7 +3,9 @@
 use crate::access::grantors::set_members;
 use crate::fixture::{API, CLUSTER, Fixture};
 use crate::proxy::audit::event;
+use hanse_api::apps::app_instance::AppResult;
 use hanse_api::apps::protocol::AppCall;
+use hanse_api::apps::script::MAX_LOG_BYTES;
 use hanse_api::fleet::intent::AppTask;
 use hanse_api::kinds::{APP_INSTANCES, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use serde_json::{Value, json};
@@ -71,9 +73,14 @@ async fn invalid_and_escalating_instances_are_rejected() {
         (chart("version", "--debug"), 422, "chart.version"),
         (chart("password", "p"), 422, "passwordRef"),
         (
-            json!({ "template": { "config": { "bash": { "script": "id" } } } }),
+            json!({ "template": { "config": { "bash": { "script": "id" }, "manifests": "a" } } }),
             422,
-            "bash",
+            "exactly one of",
+        ),
+        (
+            json!({ "template": { "config": { "bash": { "script": "id", "image": "{{ a }}" } } } }),
+            422,
+            "config.bash.image",
         ),
         (json!({ "releaseName": "--kubeconfig=x" }), 422, "spec.releaseName"),
         (json!({ "parameters": { "size": "big" } }), 422, "spec.parameters[size]"),
@@ -187,6 +194,36 @@ async fn only_the_chosen_agent_gets_the_job_with_the_current_permissions_of_the_
         admin.get(&path("/a")).await.ok()["status"]["result"]["reason"],
         "Forbidden"
     );
+}
+
+#[tokio::test]
+async fn script_becomes_a_job_of_its_owner_and_its_log_is_bounded() {
+    let (fixture, gateway) = Fixture::with_gateway().await;
+    set_up(&fixture, "user").await;
+    let script = json!({ "template": { "config": { "bash": { "script": "id" } } } });
+    fixture.bob().post(&path(""), &instance("a", script)).await.ok();
+    let status = json!({ "status": { "destinationUID": "uid-demo", "operation": { "id": "1", "cluster": CLUSTER } } });
+    fixture.admin().merge(&path("/a/status"), &status).await.ok();
+    let call = async |result: Option<AppResult>| {
+        let task = AppTask {
+            namespace: "p-default".into(),
+            name: "a".into(),
+            id: "1".into(),
+        };
+        gateway.app_call(CLUSTER, AppCall { task, result }).await.unwrap()
+    };
+
+    let job = call(None).await.unwrap();
+    assert_eq!(job.identity.user, "bob");
+    let content = job.content.unwrap();
+    assert!(content.manifests.contains(r#""kind": "Job""#), "{}", content.manifests);
+    assert_eq!(content.script.unwrap().role, "cluster-admin");
+
+    let mut failure = AppResult::failure("ScriptFailed", "status 1");
+    failure.log = "x".repeat(2 * MAX_LOG_BYTES);
+    assert!(call(Some(failure)).await.is_none());
+    let stored = fixture.bob().get(&path("/a")).await.ok();
+    assert_eq!(stored["status"]["result"]["log"], "x".repeat(MAX_LOG_BYTES));
 }
 
 #[tokio::test]

@@ -163,7 +163,7 @@ fn depends_on_owner(instance: &AppInstance, definition: &AppDefinition) -> bool 
     };
     // Without parameters, the values are not a template.
     let is_in_values = !definition.parameters.is_empty() && may_name_owner(&definition.config.values);
-    !instance.status.from_template || is_in_values || may_name_owner(&definition.config.manifests)
+    !instance.status.from_template || is_in_values || definition.config.template().is_some_and(may_name_owner)
 }
 
 /// Returns true for an entry of a definition if a snapshot has replaced the data since it was deployed.

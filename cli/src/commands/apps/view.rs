@@ -6,6 +6,7 @@ use crate::objects;
 use crate::output::Format;
 use crate::output::table::{Table, sanitize};
 use hanse_api::apps::AppInstance;
+use hanse_api::apps::app::ReleaseConfig;
 use hanse_api::name::project_namespace;
 use hanse_local::error::Result;
 
@@ -110,19 +111,26 @@ pub(super) fn status(app: &App, instance: &Served<AppInstance>, format: Format) 
             app.output.line(&format!("{label:<14}{}", sanitize(value)))?;
         }
     }
+
+    let log = status.result.as_ref().map_or("", |result| &result.log);
+    if !log.is_empty() {
+        app.output.line("Log:")?;
+    }
+    for line in log.lines() {
+        app.output.line(&sanitize(format!("  {line}")))?;
+    }
     Ok(())
 }
 
 /// Returns what an instance installs, and its version.
 fn source(instance: &AppInstance) -> (String, String) {
-    let chart = instance
-        .spec
-        .template
-        .as_ref()
-        .map(|definition| &definition.config.chart);
-    match (&instance.spec.template_ref, chart) {
+    let config = instance.spec.template.as_ref().map(|definition| &definition.config);
+    match (&instance.spec.template_ref, config) {
         (Some(reference), _) => (reference.name.clone(), instance.status.version.clone()),
-        (None, Some(chart)) if !chart.name.is_empty() => (format!("chart/{}", chart.name), chart.version.clone()),
+        (None, Some(config)) if config.script().is_some() => ("script".to_owned(), String::new()),
+        (None, Some(ReleaseConfig { chart, .. })) if !chart.name.is_empty() => {
+            (format!("chart/{}", chart.name), chart.version.clone())
+        }
         (None, _) => ("manifests".to_owned(), String::new()),
     }
 }

@@ -1,7 +1,7 @@
 //! Apps in tenant clusters of both runtimes, in a space and in a connected cluster, and attempts to gain rights.
 
 use anyhow::Result;
-use hanse_e2e::connected::{CHART_REPOSITORY, CLUSTER, REGION};
+use hanse_e2e::connected::{BUSYBOX, CHART_REPOSITORY, CLUSTER, REGION};
 use hanse_e2e::{Installation, MANAGEMENT, ensure_fails};
 use serde_json::{Value, json};
 
@@ -185,6 +185,34 @@ fn chart_is_installed_upgraded_and_uninstalled_in_a_space() -> Result<()> {
     member.fails("kubectl get configmap web", "not found")?;
     member.run("hanse space delete dev -p NAME --no-wait --yes")?;
     member.wait_for("hanse app list -p NAME 2>&1 | grep 'no apps'")
+}
+
+#[test]
+fn script_runs_as_a_job_and_keeps_no_role() -> Result<()> {
+    let (admin, member) = start("apps-script")?;
+    member.run("hanse space create dev -p NAME -t NAME; hanse space connect dev -p NAME")?;
+    let apply = |script: &str, role: &str| {
+        let bash = json!({ "script": script, "image": BUSYBOX, "clusterRole": role });
+        let instance = json!({
+            "apiVersion": "management.loft.sh/v1", "kind": "AppInstance",
+            "metadata": { "name": "setup", "namespace": "p-apps-script" },
+            "spec": {
+                "owner": { "user": member.name }, "destination": { "space": { "name": "dev" } },
+                "template": { "config": { "bash": bash } },
+            },
+        });
+        admin.fixture.apply(MANAGEMENT, instance.to_string())
+    };
+
+    apply("echo hello {{ .Values.loft.project }}; exit 3", "")?;
+    member.wait_for("hanse app get setup -p NAME > state; grep 'status 3' state; grep 'hello NAME' state")?;
+
+    apply("echo done", "")?;
+    member.wait_for("hanse app get setup -p NAME > state; grep -E 'Phase: +Ready' state; grep '  done' state")?;
+    member.run("kubectl get rolebindings -o name > bindings; ! grep hanse:script bindings")?;
+
+    apply("echo escalated", "system:node")?;
+    member.wait_for("hanse app get setup -p NAME | grep Forbidden")
 }
 
 #[test]

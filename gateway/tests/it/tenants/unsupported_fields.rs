@@ -66,9 +66,9 @@ async fn unsupported_field_is_stored_with_a_warning_unless_that_is_unsafe() {
         ),
         (
             "apps",
-            json!({ "config": script }),
+            json!({ "config": script, "manifests": "a" }),
             201,
-            "spec.config.bash has no effect",
+            "spec.manifests has no effect",
         ),
         (
             "apps",

@@ -3,6 +3,7 @@ import { useList, useObject } from '@/api/live';
 import { ActionButton, MoreMenu } from '@/components/actions';
 import { Age } from '@/components/Age';
 import { AppLink } from '@/components/AppLink';
+import { CodeBlock } from '@/components/CodeBlock';
 import { Conditions } from '@/components/Conditions';
 import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor, type Editor } from '@/components/editor/useEditor';
@@ -131,6 +132,11 @@ function Overview({ instance, app }: Props) {
           <Card title="Conditions" flush>
             <Conditions conditions={status?.conditions} />
           </Card>
+          {status?.result?.log && (
+            <Card title="Log">
+              <CodeBlock label="End of the script's log" code={status.result.log} maxHeight={400} />
+            </Card>
+          )}
           {app && (
             <Card title="About">
               <About app={app} version={spec?.templateRef?.version} />

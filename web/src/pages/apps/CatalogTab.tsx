@@ -111,7 +111,7 @@ function AppDrawer({ app, onClose }: { app: App; onClose: () => void }) {
       <NameField editor={editor} />
       <TextInput label="Display name" {...editor.text('spec.displayName')} />
       <TextInput label="Description" {...editor.text('spec.description')} />
-      {!versions?.length && !config?.manifests && (
+      {!versions?.length && !config?.manifests && !config?.bash && (
         <>
           <TextInput
             label="Repository"
@@ -123,7 +123,7 @@ function AppDrawer({ app, onClose }: { app: App; onClose: () => void }) {
         </>
       )}
       <Notice tone="neutral">
-        Edit values, manifests, parameters and versions in the YAML. Every user can read them.
+        Edit values, manifests, scripts, parameters and versions in the YAML. Every user can read them.
       </Notice>
     </FormDrawer>
   );

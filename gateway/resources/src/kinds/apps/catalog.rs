@@ -22,8 +22,8 @@ impl TypedKind for Apps {
     type Object = App;
 
     const INFO: KindInfo = KindInfo {
-        description: "A Helm chart or manifests, with typed parameters and optional versions. Every user may read \
-            apps, and install them with an AppInstance.",
+        description: "A Helm chart, manifests or a script, with typed parameters and optional versions. Every user \
+            may read apps, and install them with an AppInstance.",
         example: || {
             json!({
                 "metadata": { "name": "web" },

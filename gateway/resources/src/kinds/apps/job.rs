@@ -8,9 +8,10 @@ use hanse_api::access::{
     CLUSTER_ADMIN, GROUP_TENANT_ADMINS, GROUP_TENANT_ROLE_PREFIX, Principal, ProjectSecret, Target,
 };
 use hanse_api::apps::app::{App, ProjectSecretRef};
-use hanse_api::apps::app_instance::{AppInstance, AppResult, release_name};
+use hanse_api::apps::app_instance::{AppInstance, AppResult, DestinationKind, release_name};
 use hanse_api::apps::digest;
 use hanse_api::apps::protocol::{AppContent, AppJob};
+use hanse_api::apps::script::{Script, ScriptRun, Site};
 use hanse_api::apps::validation::timeout;
 use hanse_api::kinds::{APPS, PROJECT_SECRETS};
 use hanse_api::meta::Object;
@@ -189,6 +190,18 @@ pub(super) fn render(instance: &AppInstance, app: Option<&App>) -> Result<Option
         ..BuiltIns::default()
     };
 
+    let timeout_seconds = timeout(definition).as_secs();
+    let (manifests, script) = match definition.config.script() {
+        Some(script) => {
+            if status.from_template {
+                hanse_template::app::check_script_parameters(definition, &spec.parameters)?;
+            }
+            let run = script_run(instance, script);
+            (run.manifests(script, timeout_seconds), Some(run))
+        }
+        None => (definition.config.manifests.clone(), None),
+    };
+
     // The digest becomes a label that the tenant can read.
     let mut config = definition.config.clone();
     config.chart.password.clear();
@@ -197,11 +210,32 @@ pub(super) fn render(instance: &AppInstance, app: Option<&App>) -> Result<Option
         adopt: status.from_template && status.revision == 0,
         chart: definition.config.chart.normalized(),
         trusted_source: spec.template.is_none(),
-        manifests: definition.config.manifests.clone(),
+        manifests,
+        script,
         values: hanse_template::app::values(definition, &spec.parameters, built_ins)?,
         wait: definition.wait,
-        timeout_seconds: timeout(definition).as_secs(),
+        timeout_seconds,
     }))
+}
+
+/// Returns the run of `script` for the current operation of `instance`.
+fn script_run(instance: &AppInstance, script: &Script) -> ScriptRun {
+    let site = match instance.spec.destination.get() {
+        Some((DestinationKind::Tenant, _)) => Site::Tenant,
+        Some((DestinationKind::Cluster, _)) => Site::Cluster,
+        Some((DestinationKind::Space, _)) | None => Site::Namespace,
+    };
+    let (role, is_cluster_wide) = script.grant(site);
+
+    let status = &instance.status;
+    let operation = status.operation.as_ref().map_or("", |operation| &operation.id);
+    ScriptRun {
+        namespace: status.release_namespace.clone(),
+        release: release_name(instance).to_owned(),
+        attempt: digest(&format!("{}/{operation}", instance.metadata.uid)),
+        role: role.to_owned(),
+        is_cluster_wide,
+    }
 }
 
 async fn secret_value(context: &Context, reference: &ProjectSecretRef) -> Result<String, AppResult> {

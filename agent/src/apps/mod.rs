@@ -2,6 +2,10 @@
 //!
 //! The agent keeps no state about apps. The servers choose the tasks, and schedule retries. A task that leaves the
 //! intent is cancelled, and the next attempt recovers its release.
+//!
+//! - `script`: what follows helm if the app is a script.
+
+mod script;
 
 use crate::connected_cluster::host_namespace::owner_uid;
 use crate::helm::data_guard::DataGuard;
@@ -32,6 +36,8 @@ use std::time::Duration;
 const LABEL_DIGEST: &str = "hanse.dev/app-digest";
 /// Label of a release with the digest of the ID of the task that has deployed it.
 const LABEL_TASK: &str = "hanse.dev/app-task";
+/// Reason of the failure if the release belongs to something else.
+const RELEASE_EXISTS: &str = "ReleaseExists";
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds of the backoff after a failed call.
 const RETRY_MIN: Duration = Duration::from_millis(250);
@@ -105,15 +111,7 @@ impl Runner {
     async fn run(&self, task: AppTask) {
         let mut call = AppCall { task, result: None };
         if let Some(job) = self.call(&call).await {
-            let guard = Arc::new(DataGuard::default());
-            let result = match Box::pin(self.execute(&call.task, job, &guard)).await {
-                Ok(revision) => AppResult {
-                    revision,
-                    message: guard.message(),
-                    ..AppResult::default()
-                },
-                Err(failure) => failure,
-            };
+            let result = Box::pin(self.attempt(&call.task, job)).await;
             // The message is not logged, because helm may quote values.
             let AppTask { namespace, name, .. } = &call.task;
             tracing::info!(namespace, name, failure = result.reason, "finished the task of an app");
@@ -160,10 +158,46 @@ impl Runner {
         serde_json::from_slice(&body.to_bytes()).map_err(|_| "the job is not understood".into())
     }
 
-    /// Runs `job`, and returns the revision that it deployed.
-    async fn execute(&self, task: &AppTask, job: AppJob, guard: &Arc<DataGuard>) -> Result<u32, AppResult> {
+    /// Runs `job`, and returns the result to report.
+    async fn attempt(&self, task: &AppTask, job: AppJob) -> AppResult {
+        let release = match self.release(&job) {
+            Ok(release) => release,
+            Err(failure) => return failure,
+        };
+        let destination = release.destination.clone();
+        let run = job.content.as_ref().and_then(|content| content.script.clone());
+
+        let guard = Arc::new(DataGuard::default());
+        let result = match Box::pin(self.execute(task, job, release, &guard)).await {
+            Ok(revision) => AppResult {
+                revision,
+                message: guard.message(),
+                ..AppResult::default()
+            },
+            Err(failure) => failure,
+        };
+
+        // The binding of another instance's release has the same name.
+        let Some(run) = run.filter(|_| result.reason != RELEASE_EXISTS) else {
+            return result;
+        };
+        let attempt = script::Attempt {
+            run: &run,
+            destination: &destination,
+            clock: &*self.host.clock,
+        };
+        attempt.finish(result).await
+    }
+
+    /// Runs helm for `job`, and returns the revision that it deployed.
+    async fn execute(
+        &self,
+        task: &AppTask,
+        job: AppJob,
+        mut release: Release,
+        guard: &Arc<DataGuard>,
+    ) -> Result<u32, AppResult> {
         let helm = &self.host.helm;
-        let mut release = self.release(&job)?;
         if self.is_exposed_to_users(&job).await? {
             let message = format!(
                 "namespace {} belongs to a space or tenant cluster, whose users could act as this app's owner; use \
@@ -203,7 +237,7 @@ impl Runner {
                      `kubectl label secret -n {namespace} -l owner=helm,name={name} --overwrite \
                      {LABEL_INSTANCE}={instance}`"
                 );
-                return Err(AppResult::failure("ReleaseExists", message));
+                return Err(AppResult::failure(RELEASE_EXISTS, message));
             }
         }
         Ok(0)
