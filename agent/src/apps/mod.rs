@@ -20,6 +20,7 @@ use hanse_api::apps::app_instance::{AppResult, LABEL_INSTANCE};
 use hanse_api::apps::digest;
 use hanse_api::apps::protocol::{APP_CALL_PATH, AppCall, AppContent, AppJob, MAX_JOB_BYTES, MAX_TASKS};
 use hanse_api::fleet::intent::AppTask;
+use hanse_api::tenants::helm_status::INSTALLER_PREFIX;
 use hanse_api::tenants::space;
 use hanse_base::BoxError;
 use hanse_base::backoff::Backoff;
@@ -246,7 +247,8 @@ impl Runner {
     /// Returns true if `job` has rights in the whole connected cluster, but keeps its release in the namespace of a
     /// space or vCluster. Their users can write Secrets there, and helm runs the hooks that it finds in those.
     async fn is_exposed_to_users(&self, job: &AppJob) -> Result<bool, AppResult> {
-        if job.tenant.is_some() || job.identity.user.starts_with(space::USER_PREFIX) {
+        let user = &job.identity.user;
+        if job.tenant.is_some() || user.starts_with(space::USER_PREFIX) || user.starts_with(INSTALLER_PREFIX) {
             return Ok(false);
         }
         let failure = |error: String| {

@@ -3,6 +3,7 @@
 //! The request that creates a namespace also labels it with its owner. A namespace without those labels is never
 //! changed or deleted.
 
+use hanse_k8s::{ApiClient, ApiError, Resource};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, ResourceExt};
@@ -106,7 +107,7 @@ pub fn enforces_pod_security(namespace: &Namespace) -> bool {
 }
 
 /// Adds the Pod Security Standard that `namespace` enforces to `labels`, unless they name one.
-pub fn keep_pod_security(namespace: &Namespace, labels: &mut BTreeMap<String, String>) {
+fn keep_pod_security(namespace: &Namespace, labels: &mut BTreeMap<String, String>) {
     let level = namespace
         .labels()
         .get(LABEL_POD_SECURITY)
@@ -114,6 +115,28 @@ pub fn keep_pod_security(namespace: &Namespace, labels: &mut BTreeMap<String, St
     labels
         .entry(LABEL_POD_SECURITY.to_owned())
         .or_insert_with(|| level.to_owned());
+}
+
+/// Gives `namespace` the labels and annotations of a template, and removes those that an earlier call has set.
+///
+/// # Errors
+///
+/// Returns an error if the request fails.
+pub async fn apply_metadata(
+    api: &ApiClient,
+    namespace: &Namespace,
+    labels: &BTreeMap<String, String>,
+    annotations: &BTreeMap<String, String>,
+) -> Result<(), ApiError> {
+    let mut labels = labels.clone();
+    // If a template stopped setting this label, the apply would remove it.
+    keep_pod_security(namespace, &mut labels);
+
+    let name = namespace.name_any();
+    let metadata = json!({ "name": name, "uid": namespace.metadata.uid, "labels": labels, "annotations": annotations });
+    let body = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata });
+    let path = Resource::core("namespaces", false).path("", &name);
+    api.apply(&path, &body).await.map(drop)
 }
 
 /// Returns the reasons that Kubernetes gives why a terminating namespace still exists. The text may be empty.

@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
 use hanse_api::access::Principal;
+use hanse_api::tenants::helm_status::LABEL_SYNCED;
 use hanse_api::{ApiResult, Reason, Status};
 use hanse_base::BoxError;
 use hanse_base::clock::{Clock, timeout};
@@ -14,7 +15,7 @@ use hanse_base::rng::Rng;
 use hanse_crypto::pki::{Ca, LeafSpec, load_certs, load_key, sha256_hex};
 use hanse_tunnel::Body;
 use http::header::{AUTHORIZATION, CONNECTION};
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Request, Response, Uri};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -63,12 +64,29 @@ impl Destination {
         forward_as(&self.target, &self.identity, request).await
     }
 
-    async fn forward(&self, request: Request<Incoming>) -> ApiResult<Response<Body>> {
+    async fn forward(&self, mut request: Request<Incoming>) -> ApiResult<Response<Body>> {
+        if let Some(target) = without_synced_revisions(request.uri()) {
+            let invalid = |_| Box::new(Status::new(Reason::BadRequest, "the query is not valid"));
+            *request.uri_mut() = target.parse::<Uri>().map_err(invalid)?;
+        }
         if let Some(guard) = self.guard.as_ref().filter(|_| request.method() == http::Method::DELETE) {
             guard.admit_delete(&self.target, &self.identity, request.uri()).await?;
         }
         self.send(request.map(incoming_body)).await
     }
+}
+
+/// Returns the path and query to send if `uri` lists the revisions of a release.
+///
+/// A vCluster copies its tenant's Secrets to the host with their labels. helm would take those for revisions of the
+/// releases there, and run their hooks.
+fn without_synced_revisions(uri: &Uri) -> Option<String> {
+    let path = uri.path();
+    let query = uri
+        .query()
+        .filter(|query| path.ends_with("/secrets") && query.contains("owner%3Dhelm"))?;
+    let exclusion = format!("labelSelector=%21{}%2C", LABEL_SYNCED.replace('/', "%2F"));
+    Some(format!("{path}?{}", query.replacen("labelSelector=", &exclusion, 1)))
 }
 
 /// A listener on the loopback interface. It uses TLS, because helm sends a token in no other way.
@@ -169,4 +187,19 @@ fn new_identity(clock: &dyn Clock) -> Result<(TlsAcceptor, String), BoxError> {
         .with_no_client_auth()
         .with_single_cert(load_certs(&leaf.cert)?, load_key(&leaf.key)?)?;
     Ok((TlsAcceptor::from(Arc::new(config)), ca.cert_pem().to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_of_a_tenant_are_not_listed_as_revisions() {
+        let secrets = "/api/v1/namespaces/a/secrets";
+        let rewrite = |query: &str| without_synced_revisions(&format!("{secrets}?{query}").parse().unwrap());
+
+        let expected = format!("{secrets}?labelSelector=%21vcluster.loft.sh%2Fmanaged-by%2Cname%3Da%2Cowner%3Dhelm");
+        assert_eq!(rewrite("labelSelector=name%3Da%2Cowner%3Dhelm"), Some(expected));
+        assert_eq!(rewrite("labelSelector=app%3Dweb"), None);
+    }
 }

@@ -350,6 +350,7 @@ impl Shared {
                 scope: SecretScope {
                     namespace: Some(intent.namespace.clone()),
                     shared,
+                    is_host_namespace: false,
                 },
                 tenant: intent.space.clone(),
                 desired: desired.clone(),

@@ -134,7 +134,7 @@ pub(super) async fn reconcile(
     }
 
     let namespace = host_namespace::ensure(client, name, owner).await?;
-    space.apply_metadata(&namespace).await?;
+    host_namespace::apply_metadata(&space.api, &namespace, &intent.labels, &intent.annotations).await?;
     limits.ensure(&desired_limits(intent)).await?;
 
     // Users can change the role bindings, so nothing that restricts users may depend on them.
@@ -158,18 +158,6 @@ struct Space<'a> {
 }
 
 impl Space<'_> {
-    async fn apply_metadata(&self, namespace: &Namespace) -> Result<(), ApiError> {
-        let mut labels = self.intent.labels.clone();
-        // If a template stopped setting this label, the apply would remove it.
-        host_namespace::keep_pod_security(namespace, &mut labels);
-        let metadata = json!({
-            "name": self.intent.namespace, "uid": namespace.metadata.uid,
-            "labels": labels, "annotations": self.intent.annotations,
-        });
-        let body = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata });
-        self.api.apply(&self.path, &body).await.map(drop)
-    }
-
     /// Returns the policy that keeps other spaces and vClusters from connecting to the space. It is absent if the space
     /// has its own for all of its pods, because NetworkPolicies add up: this one would allow what that one denies.
     async fn isolation(&self) -> Result<Entry, ApiError> {

@@ -234,6 +234,7 @@ impl StatusCache {
         report.objects = reports.get(&report.tenant).and_then(|old| old.objects.clone());
         report.addons = reports.get(&report.tenant).and_then(|old| old.addons.clone());
         if let Some(old) = reports.get(&report.tenant) {
+            report.host_objects.clone_from(&old.host_objects);
             report.obstacle.clone_from(&old.obstacle);
             report.renewal.clone_from(&old.renewal);
         }
@@ -254,6 +255,18 @@ impl StatusCache {
         let mut reports = self.lock();
         if let Some(report) = reports.get_mut(tenant).filter(|report| report.objects != result) {
             report.objects = result;
+            self.changed.send_modify(|n| *n += 1);
+        }
+    }
+
+    /// Stores the result of applying the objects of a tenant's host namespace, if it has a report.
+    pub(crate) fn set_host_objects(&self, tenant: &str, result: Option<ApplyResult>) {
+        if let Some(report) = self
+            .lock()
+            .get_mut(tenant)
+            .filter(|report| report.host_objects != result)
+        {
+            report.host_objects = result;
             self.changed.send_modify(|n| *n += 1);
         }
     }

@@ -14,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
 use futures::future::OptionFuture;
 use hanse_api::fleet::intent::TenantIntent;
+use hanse_api::tenants::helm_status::LABEL_SYNCED;
 use hanse_api::tenants::secret_sync::{
     FOLLOW_SECRETS_PATH, LABEL_PROJECT_SECRET, LABEL_SHARED_SECRET, MAX_LINE_BYTES, MAX_REQUESTED_SECRETS,
     SecretSyncRequest, SecretUpdate,
@@ -82,6 +83,8 @@ pub struct SecretScope {
     pub namespace: Option<String>,
     /// True for the Secrets that request shared secrets.
     pub shared: bool,
+    /// True for the namespace of a vCluster. The copies of the tenant's own Secrets are filled inside the vCluster.
+    pub is_host_namespace: bool,
 }
 
 impl SecretScope {
@@ -97,6 +100,8 @@ impl SecretScope {
     fn selector(&self) -> String {
         if self.shared {
             format!("{LABEL_SHARED_SECRET},!{LABEL_PROJECT_SECRET}")
+        } else if self.is_host_namespace {
+            format!("{LABEL_PROJECT_SECRET},!{LABEL_SYNCED}")
         } else {
             LABEL_PROJECT_SECRET.to_owned()
         }
@@ -107,8 +112,8 @@ impl SecretScope {
             Some(_) if self.shared => {
                 "there is no such secret that lists this project in spec.projects and that the space's owner may use"
             }
-            Some(_) => "there is no such secret that the owner of this space may use",
-            None => NOT_FOUND_MESSAGE,
+            Some(_) if !self.is_host_namespace => "there is no such secret that the owner of this space may use",
+            Some(_) | None => NOT_FOUND_MESSAGE,
         }
     }
 }

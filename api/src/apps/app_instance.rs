@@ -18,6 +18,8 @@ pub const FINALIZER_APP: &str = "hanse.dev/app";
 pub const LABEL_INSTANCE: &str = "hanse.dev/app-instance";
 /// Condition of an instance that has left the definition of its destination, and stays until a user deletes it.
 pub const CONDITION_RETAINED: &str = "Retained";
+/// The `target` of the entries of a `spaceTemplate`, which are installed in the host namespace of their vCluster.
+pub const TARGET_HOST: &str = "host";
 
 /// Returns true if the instance has the condition [`CONDITION_RETAINED`].
 pub fn is_retained(instance: &AppInstance) -> bool {
@@ -135,6 +137,11 @@ impl AppDestination {
         }
     }
 
+    /// Returns true for the host namespace of a tenant cluster.
+    pub fn is_host_namespace(&self) -> bool {
+        self.virtual_cluster.as_ref().is_some_and(|to| to.target == TARGET_HOST)
+    }
+
     /// Returns a short form for tables, such as `tenant/shop`.
     pub fn label(&self) -> String {
         self.get()
@@ -183,7 +190,7 @@ pub struct DestinationRef {
     /// Namespace of the release, which is created if it is missing. It must be empty for a space.
     #[serde(skip_serializing_if = "is_default")]
     pub namespace: String,
-    /// Empty or `vCluster`. Apps cannot be installed in a tenant cluster's namespace on its host.
+    /// Empty or `vCluster`. Only the entries of a template's `spaceTemplate` have `host`.
     #[serde(skip_serializing_if = "is_default")]
     pub target: String,
 }

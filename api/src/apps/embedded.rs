@@ -1,7 +1,7 @@
 //! The `charts` and `apps` in the definition of a tenant cluster or a space. Each entry becomes an `AppInstance`.
 
 use super::app::{AppDefinition, ReleaseConfig};
-use super::app_instance::{AppDestination, AppInstanceSpec, AppRef, DestinationKind};
+use super::app_instance::{AppDestination, AppInstanceSpec, AppRef, DestinationKind, TARGET_HOST};
 use super::dependencies::is_in_cycle;
 use super::digest;
 use super::validation::{Checker, MAX_TEXT_BYTES};
@@ -22,10 +22,26 @@ pub struct Entries(BTreeMap<(String, String), AppInstanceSpec>);
 impl Entries {
     /// Returns the instances for the destination `name`, by their names. A space gets none in another namespace.
     pub fn instances(&self, kind: DestinationKind, name: &str) -> BTreeMap<String, AppInstanceSpec> {
+        self.named_after(kind.noun(), kind, name)
+    }
+
+    /// Returns the instances for the host namespace of the tenant cluster `name`, by their names.
+    pub fn host_instances(&self, name: &str) -> BTreeMap<String, AppInstanceSpec> {
+        let mut instances = self.named_after(TARGET_HOST, DestinationKind::Tenant, name);
+        for spec in instances.values_mut() {
+            if let Some(to) = &mut spec.destination.virtual_cluster {
+                TARGET_HOST.clone_into(&mut to.target);
+            }
+        }
+        instances
+    }
+
+    /// Returns the instances. `place` keeps their names apart from those of other lists with the same releases.
+    fn named_after(&self, place: &str, kind: DestinationKind, name: &str) -> BTreeMap<String, AppInstanceSpec> {
         let instance_name = |(namespace, release): &(String, String)| {
             // The name covers everything that an instance cannot change.
-            let suffix = digest(&format!("{}/{namespace}", kind.noun()));
-            format!("{name}.{release}.{}-{}", &kind.noun()[..1], &suffix[..6])
+            let suffix = digest(&format!("{place}/{namespace}"));
+            format!("{name}.{release}.{}-{}", &place[..1], &suffix[..6])
         };
         let mut instances = BTreeMap::new();
         for (key @ (namespace, _), spec) in &self.0 {
@@ -89,7 +105,7 @@ pub fn parse(definition: &Definition, kind: DestinationKind) -> Result<Entries, 
             check.require(
                 is_confined,
                 namespace_field,
-                "must be empty, because a space is one namespace",
+                "must be empty, because a space or a spaceTemplate is one namespace",
             );
             let is_unique = instances.insert((namespace, spec.release_name.clone()), spec).is_none();
             check.require(

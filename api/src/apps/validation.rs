@@ -250,8 +250,11 @@ pub fn validate_instance(old: Option<&AppInstance>, instance: &AppInstance) -> V
                 "must be empty, because a space is one namespace",
             );
 
-            let message = "must be vCluster; to install on the host, use a space or the cluster as the destination";
-            check.require(matches!(to.target.as_str(), "" | "vCluster"), &field("target"), message);
+            let message =
+                "must be vCluster; to install on the host, use a space, the cluster or a template's spaceTemplate";
+            // Only the server creates an instance with another target, and the destination cannot be changed.
+            let is_allowed = old.is_some() || matches!(to.target.as_str(), "" | "vCluster");
+            check.require(is_allowed, &field("target"), message);
         }
     }
 

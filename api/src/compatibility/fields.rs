@@ -253,7 +253,7 @@ static SECTIONS: &[Section] = &[
             "spaceTemplateRef",
             "object",
             Lost,
-            "a SpaceTemplate is not applied to the host namespace",
+            "a SpaceTemplate is not applied to the host namespace; copy its content to template.spaceTemplate",
         )],
     },
     Section {

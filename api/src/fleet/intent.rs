@@ -343,6 +343,7 @@ impl AgentReport {
             let results = tenant
                 .objects
                 .iter_mut()
+                .chain(&mut tenant.host_objects)
                 .chain(&mut tenant.failed_config)
                 .chain(&mut tenant.keys);
             for result in results {
@@ -452,6 +453,9 @@ pub struct TenantReport {
     /// Result of the last attempt to apply the objects of [`TenantIntent::objects_digest`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<ApplyResult>,
+    /// The same for the objects of [`HelmIntent::host_objects_digest`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_objects: Option<ApplyResult>,
 }
 
 impl TenantReport {

@@ -10,6 +10,7 @@
 //! - [`objects`]: the manifests that are applied inside the tenant cluster, and the call that delivers them.
 //! - [`helm`], `helm_policy`: the chart and the values under the `helm` runtime, and who may set them.
 //! - [`deploy`]: the manifests and charts of `experimental.deploy`, which join the definition's own.
+//! - `host_content`: what a template adds to the host namespace of a vCluster.
 //! - `unsupported`, `settings`, [`admission`]: what has no effect, and the errors and warnings of the API.
 
 mod addons;
@@ -19,6 +20,7 @@ mod control_plane;
 pub mod deploy;
 pub mod helm;
 mod helm_policy;
+mod host_content;
 mod host_name;
 mod lifecycle;
 mod network;
@@ -36,6 +38,7 @@ mod unsupported;
 mod tests;
 
 pub use crate::duration::parse_duration;
+pub use host_content::HostContent;
 pub use settings::is_values;
 pub use shared::SharedConfig;
 
@@ -88,6 +91,8 @@ pub struct TenantConfig {
     pub delete_after: Option<Duration>,
     /// Chart and values, for the `helm` runtime.
     pub helm: helm::HelmSettings,
+    /// The `spaceTemplate`, as it is written. [`Self::host_content_of`] returns it if it applies.
+    pub host_content: Arc<HostContent>,
     /// The content of `experimental.deploy.vcluster`. Its manifests are left out if they are invalid.
     pub deploy: Arc<deploy::Deploy>,
     /// The entries of `charts` and `apps`, and the charts of `deploy`.
@@ -118,6 +123,7 @@ impl TenantConfig {
             prevent_deletion: values.boolean("deletion.prevent").unwrap_or_default(),
             delete_after: lifecycle::delete_after(&mut values),
             private_nodes: private_nodes::read(&mut values),
+            host_content: Arc::new(HostContent::parse(definition)),
             ..Self::default()
         };
         if let Some(nodes) = &mut config.private_nodes {
@@ -167,6 +173,12 @@ impl TenantConfig {
             manifests: self.deploy.after(manifests.unwrap_or_default()),
             limit_range: self.limit_range.clone(),
         }
+    }
+
+    /// Returns the content of the host namespace of `vci`, if it is a vCluster from a template and that is valid.
+    pub fn host_content_of(&self, vci: &VirtualClusterInstance) -> Option<&HostContent> {
+        let may_have = vci.status.helm.is_some() && template_name(vci).is_some();
+        (may_have && self.host_content.errors.is_empty()).then_some(&*self.host_content)
     }
 
     /// Returns the settings that the control plane of `vci` runs with. It keeps the address ranges and the domain that

@@ -6,11 +6,15 @@ use super::settings::{SettingsMap, template_schema};
 use crate::access::InstanceRoles;
 use crate::apps::app::AppChart;
 use crate::meta::{add_preserved_fields, is_default};
+use crate::name::{label_value_errors, qualified_name_errors};
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
+
+/// Maximum size of the labels and annotations of a namespace, in bytes. They are part of the intent.
+const MAX_METADATA_BYTES: usize = 1024;
 
 /// Configuration and content of a tenant cluster or a space.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -35,6 +39,9 @@ pub struct Definition {
     /// Apps from the catalog that are installed inside the tenant cluster.
     #[serde(skip_serializing_if = "is_default")]
     pub apps: Vec<AppEntry>,
+    /// Content of the host namespace, under the `helm` runtime. Only a template may set it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub space_template: Box<HostNamespaceTemplate>,
     /// Roles inside the tenant cluster.
     #[serde(skip_serializing_if = "is_default")]
     pub access: InstanceRoles,
@@ -65,7 +72,9 @@ impl Definition {
 
     /// Returns false if it certainly lists no chart and no app. It parses no YAML.
     pub fn may_have_apps(&self) -> bool {
-        !self.charts.is_empty() || !self.apps.is_empty() || self.helm_release.values.contains("experimental")
+        let host = &self.space_template;
+        let entries = self.charts.len() + self.apps.len() + host.charts.len() + host.apps.len();
+        entries > 0 || self.helm_release.values.contains("experimental")
     }
 
     /// Returns it as a document, for code that treats all fields alike.
@@ -84,6 +93,48 @@ pub struct Metadata {
     /// Annotations.
     #[serde(skip_serializing_if = "is_default")]
     pub annotations: BTreeMap<String, String>,
+}
+
+impl Metadata {
+    /// Checks that a namespace of a connected cluster may have them. The error describes the first problem.
+    pub(crate) fn check_for_namespace(&self) -> Result<(), String> {
+        if json!(self).to_string().len() > MAX_METADATA_BYTES {
+            return Err(format!("must have at most {MAX_METADATA_BYTES} bytes"));
+        }
+        for (key, value) in &self.labels {
+            let is_enforcement = key.starts_with("pod-security.kubernetes.io/enforce");
+            if is_enforcement && !matches!(value.as_str(), "baseline" | "restricted" | "latest") {
+                return Err(format!(
+                    "label {key}: the namespace enforces the latest baseline or restricted standard"
+                ));
+            }
+            if key.starts_with("hanse.dev/") {
+                return Err(format!("label {key} is reserved"));
+            }
+            if let Some(error) = [qualified_name_errors(key), label_value_errors(value)].concat().first() {
+                return Err(format!("label {key:?}: {error}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Content of the namespace in which a vCluster runs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HostNamespaceTemplate {
+    /// Labels and annotations of the namespace, up to 1 KiB.
+    #[serde(skip_serializing_if = "is_default")]
+    pub metadata: Metadata,
+    /// Manifests that are applied in the namespace, as YAML.
+    #[serde(skip_serializing_if = "is_default")]
+    pub objects: String,
+    /// Helm charts that are installed in the namespace.
+    #[serde(skip_serializing_if = "is_default")]
+    pub charts: Vec<ChartEntry>,
+    /// Apps from the catalog that are installed in the namespace.
+    #[serde(skip_serializing_if = "is_default")]
+    pub apps: Vec<AppEntry>,
 }
 
 /// Settings of a VirtualClusterInstance or a SpaceInstance.
@@ -223,7 +274,6 @@ fn extend_schema(schema: &mut Schema) {
             ("forwardToken", "boolean", "Forwards tokens. It has no effect."),
             ("forwardTokenMode", "string", "Only `Off` is supported."),
             ("pro", "object", "Licensed features. It has no effect."),
-            ("spaceTemplate", "object", "The host namespace. It has no effect."),
         ],
     );
 }

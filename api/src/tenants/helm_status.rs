@@ -1,5 +1,6 @@
 //! The part of a tenant cluster's status that describes its release of the vCluster chart.
 
+use crate::access::{GROUP_AUTHENTICATED, Principal};
 use crate::fleet::intent::{BackingStore, HelmConfig};
 use crate::meta::ObjectMeta;
 use crate::name::{check_label, project_of_namespace};
@@ -8,6 +9,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+/// Label of every object that a vCluster copies to its host. Its tenant cannot remove it.
+pub const LABEL_SYNCED: &str = "vcluster.loft.sh/managed-by";
+/// Prefix of the users as which helm works in the host namespaces of vClusters.
+pub const INSTALLER_PREFIX: &str = "hanse:vcluster-installer:";
 /// Maximum length of a release's name. The chart and Kubernetes add suffixes to it, within 63 characters.
 const MAX_RELEASE_LENGTH: usize = 40;
 /// Names that the chart cannot use. It writes the name into YAML without quotes, and a Service named `kubernetes` would
@@ -58,6 +63,21 @@ pub fn host_namespace(tenant: &ObjectMeta, is_taken: impl Fn(&str) -> bool) -> S
     }
     let digest = HEXLOWER.encode(&Sha256::digest(&tenant.uid));
     format!("{usual:.54}-{digest:.8}")
+}
+
+/// Returns the user that has all rights in the host namespace of the tenant cluster with the UID `tenant`.
+pub fn installer(tenant: &str) -> String {
+    format!("{INSTALLER_PREFIX}{tenant}")
+}
+
+/// Returns the identity that applies a `spaceTemplate`: the [`installer`], without the group of all installers, which
+/// may have rights beyond the namespace.
+pub fn confined_installer(tenant: &str) -> Principal {
+    Principal {
+        user: installer(tenant),
+        groups: vec![GROUP_AUTHENTICATED.to_owned()],
+        ..Principal::default()
+    }
 }
 
 /// Returns the name of the release for a tenant cluster: its own `name`, if the chart can use that.

@@ -11,7 +11,7 @@ use crate::access::{CLUSTER_ADMIN, GROUP_AUTHENTICATED, ObjectAccess, Principal,
 use crate::apps::app_instance::DestinationKind;
 use crate::apps::embedded;
 use crate::meta::is_default;
-use crate::name::{LABEL_MAX, check_label, label_value_errors, qualified_name_errors};
+use crate::name::{LABEL_MAX, check_label};
 use crate::quantity::Quantity;
 use crate::status::Cause;
 use data_encoding::HEXLOWER;
@@ -41,8 +41,6 @@ pub const SPEC_FIELDS: [&str; 9] = [
 ];
 /// The fields of a space's definition.
 pub const DEFINITION_FIELDS: [&str; 6] = ["access", "apps", "charts", "instanceTemplate", "metadata", "objects"];
-/// Maximum size of the labels and annotations of a namespace, in bytes. They are part of the intent.
-const MAX_METADATA_BYTES: usize = 1024;
 /// Number of hexadecimal digits that make the default name of a namespace unique.
 const NAME_HASH_LENGTH: usize = 8;
 const NO_AUTO_DELETION: &str = "Forbidden: spaces are not deleted automatically; remove the annotation";
@@ -237,7 +235,7 @@ pub fn validate_definition(definition: &Definition, namespace: &str) -> Vec<Caus
     }
 
     for (field, result) in [
-        ("metadata", check_metadata(definition)),
+        ("metadata", definition.metadata.check_for_namespace()),
         ("objects", check_objects(&definition.objects, namespace)),
     ] {
         if let Err(reason) = result {
@@ -245,27 +243,6 @@ pub fn validate_definition(definition: &Definition, namespace: &str) -> Vec<Caus
         }
     }
     errors
-}
-
-fn check_metadata(definition: &Definition) -> Result<(), String> {
-    if serde_json::json!(definition.metadata).to_string().len() > MAX_METADATA_BYTES {
-        return Err(format!("must have at most {MAX_METADATA_BYTES} bytes"));
-    }
-    for (key, value) in &definition.metadata.labels {
-        let is_enforcement = key.starts_with("pod-security.kubernetes.io/enforce");
-        if is_enforcement && !matches!(value.as_str(), "baseline" | "restricted" | "latest") {
-            return Err(format!(
-                "label {key}: a space enforces the latest baseline or restricted standard"
-            ));
-        }
-        if key.starts_with("hanse.dev/") {
-            return Err(format!("label {key} is reserved"));
-        }
-        if let Some(error) = [qualified_name_errors(key), label_value_errors(value)].concat().first() {
-            return Err(format!("label {key:?}: {error}"));
-        }
-    }
-    Ok(())
 }
 
 fn check_objects(objects: &str, namespace: &str) -> Result<(), String> {

@@ -361,6 +361,9 @@ pub fn render(
 
     let on_host = cluster.map(|cluster| hanse_api::fleet::placement::runtime_on(cluster, tenant, &config));
     let runtime = tenant.status.runtime.or(on_host);
+    if runtime == Some(Runtime::Helm) {
+        errors.extend(config.host_content.errors.iter().cloned());
+    }
     if errors.is_empty() {
         let message = "it can affect the host cluster, so it must not depend on a free-text parameter; use the \
                        default, or ask an administrator to give the parameter options or a validation";

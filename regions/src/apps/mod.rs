@@ -347,6 +347,9 @@ fn plan_definition(cache: &ManagementCache, key: &DestinationKey, now: Timestamp
 
     let (kind, ObjectRef { name: parent_name, .. }) = key;
     let mut wanted = config.apps.instances(*kind, parent_name);
+    if let Some(content) = config.host_content_of(parent) {
+        wanted.extend(content.apps.host_instances(parent_name));
+    }
     for spec in wanted.values_mut() {
         spec.owner.clone_from(&parent.spec.owner);
     }

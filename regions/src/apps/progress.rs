@@ -70,7 +70,10 @@ pub(super) fn deploy<'a>(
         definition.timeout
     ]);
     let owner = depends_on_owner(instance, definition).then(|| spec.owner());
-    progress.set_inputs(&digest(&json!([content, spec.parameters, owner, redeploy]).to_string()));
+    // A release in the host namespace does not move with its tenant cluster.
+    let host = spec.destination.is_host_namespace().then_some(destination.cluster);
+    let inputs = json!([content, spec.parameters, owner, redeploy, host]);
+    progress.set_inputs(&digest(&inputs.to_string()));
 
     if may_succeed_for_new_owner(instance) {
         progress.status.result = None;
@@ -119,6 +122,12 @@ fn may_succeed_for_new_owner(instance: &AppInstance) -> bool {
 }
 
 fn release_namespace(instance: &AppInstance, definition: &AppDefinition, destination: &Destination<'_>) -> String {
+    if instance.spec.destination.is_host_namespace()
+        && let Some(release) = destination.instance.and_then(|tenant| tenant.status.helm.as_ref())
+    {
+        return release.namespace.clone();
+    }
+
     let space = destination.space().map(|space| &space.spec.cluster_ref.namespace);
     let requested = instance.spec.destination.get().map(|(_, to)| &to.namespace);
     let mut names = [space, requested, Some(&definition.default_namespace)]

@@ -340,3 +340,26 @@ fn new_owner_deploys_an_app_of_a_definition_only_if_it_names_the_owner_or_has_fa
         assert_eq!(world.phase(), Some(expected), "{field}");
     }
 }
+
+#[test]
+fn app_of_a_space_template_is_installed_on_the_host_of_a_vcluster_from_a_template() {
+    let definition = json!({ "spaceTemplate": { "apps": [{ "name": "web" }] } });
+    let release = json!({ "namespace": "on-host", "release": "shop" });
+    let mut world = World::new();
+
+    world.tenant("p-a", "shop", |tenant| {
+        tenant["spec"]["template"] = definition.clone();
+        tenant["status"]["helm"] = release.clone();
+    });
+    assert_eq!(world.phase(), None);
+
+    world.tenant("p-a", "shop", |tenant| {
+        tenant["spec"]["templateRef"] = json!({ "name": "small" });
+        tenant["status"]["appliedTemplate"] = json!({ "name": "small" });
+        tenant["status"]["virtualCluster"] = definition.clone();
+        tenant["status"]["helm"] = release.clone();
+    });
+    let instance = world.first().unwrap();
+    assert!(instance.spec.destination.is_host_namespace());
+    assert_eq!(instance.status.release_namespace, "on-host");
+}

@@ -7,6 +7,7 @@
 use hanse_api::access::quota::parse_compute_limits;
 use hanse_api::fleet::{HostFence, Routes};
 use hanse_api::name::project_of_namespace;
+use hanse_api::tenants::config::HostContent;
 use hanse_api::tenants::config::objects::ObjectBundle;
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_controller::{ObjectRef, SharedCache};
@@ -179,7 +180,14 @@ impl Hosts {
             let vci = &cache.tenants.get(&object_ref)?.object;
             let config = cache.config(&object_ref);
             // A newer tenant cluster of the same name may have another host.
-            (vci.metadata.uid == tenant && config.objects_digest == digest).then(|| config.bundle(definition(vci)))
+            if vci.metadata.uid != tenant {
+                return None;
+            }
+
+            if config.objects_digest == digest {
+                return Some(config.bundle(definition(vci)));
+            }
+            (config.host_content_of(vci)?.objects_digest == digest).then(|| HostContent::bundle(definition(vci)))
         };
         self.read(tenant, find).or_else(|| self.cache.read(find))
     }

@@ -166,6 +166,7 @@ pub(crate) fn intent(
     let project_name = hanse_api::name::project_of_namespace(&key.namespace);
     let project = project_name.and_then(|name| cache.projects.get_by_name(name));
     let has_own_quota = !cache.config(key).resource_quota.is_empty() && !tenant.status.has_state_in_cluster();
+    let content = cache.config(key).host_content_of(tenant);
     let release = HelmIntent {
         has_quota: has_own_quota
             || project.is_none_or(|project| !project.object.spec.quotas.compute_limits().is_empty()),
@@ -173,6 +174,10 @@ pub(crate) fn intent(
         release: status.release.clone(),
         backing_store: status.backing_store,
         sleeping: config.is_none(),
+        host_metadata: content.map(|content| content.metadata.clone()).unwrap_or_default(),
+        host_objects_digest: content
+            .map(|content| content.objects_digest.clone())
+            .unwrap_or_default(),
         previous: status.applied.clone().filter(is_replaced),
         config: config.unwrap_or_default(),
     };

@@ -4,8 +4,8 @@ use hanse_api::compatibility::{self, SPEC_SUPPORTED};
 use hanse_api::event::Notice;
 use hanse_api::fleet::intent::{ApplyResult, Runtime, TenantReport};
 use hanse_api::nodes::addons::{ADDONS_READY, AddonHealth, AddonState};
-use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::config::admission::definition_path;
+use hanse_api::tenants::config::{HostContent, TenantConfig};
 use hanse_api::tenants::version_catalog::VERSION_SUPPORTED;
 use hanse_api::tenants::virtual_cluster_instance::UNBLOCKED;
 use hanse_api::tenants::{NodeKind, VciStatus, VirtualClusterInstance};
@@ -14,6 +14,8 @@ use hanse_nodes::withheld_addresses;
 
 /// The objects of the definition exist inside the tenant cluster. Absent if there are none.
 const OBJECTS_SYNCED: &str = "ObjectsSynced";
+/// The `spaceTemplate` of the definition is applied in the host namespace. Absent if it has no objects.
+const HOST_OBJECTS_SYNCED: &str = "HostObjectsSynced";
 /// Set to `False` while objects that have left the definition are kept. Absent otherwise.
 pub(crate) const OBJECTS_PRUNED: &str = "ObjectsPruned";
 
@@ -51,9 +53,16 @@ pub(crate) fn observe(
     // A sleeping tenant cluster keeps its last result.
     if !tenant.status.is_asleep() {
         current.push((OBJECTS_SYNCED, objects_synced(config, report)));
+
+        let inside = report.and_then(|report| report.objects.as_ref());
+        let on_host = report.and_then(|report| report.host_objects.as_ref());
+        current.push((
+            HOST_OBJECTS_SYNCED,
+            host_objects_synced(config.host_content_of(tenant), on_host),
+        ));
         current.push((
             OBJECTS_PRUNED,
-            objects_pruned(report.and_then(|report| report.objects.as_ref())),
+            objects_pruned(inside).or_else(|| objects_pruned(on_host)),
         ));
     }
 
@@ -134,6 +143,29 @@ fn objects_synced(config: &TenantConfig, report: Option<&TenantReport>) -> Optio
     })
 }
 
+fn host_objects_synced(content: Option<&HostContent>, result: Option<&ApplyResult>) -> Option<Condition> {
+    let digest = content.map_or("", |content| &content.objects_digest);
+    Some(match result.filter(|result| result.digest == digest) {
+        Some(result) if !result.error.is_empty() => {
+            let message = format!(
+                "{}; this is retried; if it lasts, correct the spaceTemplate",
+                result.error
+            );
+            Condition::no(HOST_OBJECTS_SYNCED, "ObjectsFailed", message)
+        }
+        _ if digest.is_empty() => return None,
+        Some(_) => Condition::yes(
+            HOST_OBJECTS_SYNCED,
+            "ObjectsApplied",
+            "all objects of the spaceTemplate are applied",
+        ),
+        None => {
+            let message = "the objects of the spaceTemplate are applied once the host namespace exists";
+            Condition::unknown(HOST_OBJECTS_SYNCED, "ObjectsPending", message)
+        }
+    })
+}
+
 /// Returns the condition of a tenant cluster or space whose agent keeps objects that may hold data.
 pub(crate) fn objects_pruned(result: Option<&ApplyResult>) -> Option<Condition> {
     let retained = &result.filter(|result| !result.retained.is_empty())?.retained;
@@ -152,6 +184,7 @@ pub(crate) fn events(before: &VciStatus, now: &VciStatus) -> Vec<Notice> {
         SPEC_SUPPORTED,
         VERSION_SUPPORTED,
         OBJECTS_SYNCED,
+        HOST_OBJECTS_SYNCED,
         OBJECTS_PRUNED,
         ADDONS_READY,
         UNBLOCKED,

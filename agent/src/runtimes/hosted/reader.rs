@@ -6,6 +6,7 @@ use super::observed::{Instance, NamespaceState, Observed, Problem, Workload, exi
 use crate::connected_cluster::host_namespace::Owner;
 use crate::runtimes::log_request::LogOptions;
 use futures::stream::{self, BoxStream, StreamExt};
+use hanse_api::tenants::helm_status::LABEL_SYNCED;
 use hanse_k8s::{Event, Relayed, Selection};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
@@ -14,8 +15,6 @@ use kube::api::{ListParams, LogParams, PartialObjectMeta};
 use kube::{Api, Client, Resource};
 use serde::de::DeserializeOwned;
 
-/// Label that a vCluster puts on every object that it syncs to the host.
-pub(crate) const LABEL_SYNCED: &str = "vcluster.loft.sh/managed-by";
 /// Maximum number of workloads or pods of one release that the agent reads.
 const MAX_OBJECTS: u32 = 64;
 /// Maximum number of watch events that one observation covers.

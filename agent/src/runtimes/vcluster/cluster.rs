@@ -7,9 +7,10 @@ use crate::helm::{Destination, Release};
 use crate::runtimes::hosted::ConnectedCluster;
 use crate::runtimes::hosted::error::{Error, INSTALLER_GROUP};
 use crate::runtimes::hosted::observed::{ANNOTATION_AWAKE_REPLICAS, Instance, Workload};
-use crate::runtimes::hosted::reader::{LABEL_SYNCED, Reader};
+use crate::runtimes::hosted::reader::Reader;
 use crate::runtimes::log_request::LogOptions;
 use hanse_api::access::CLUSTER_ADMIN;
+use hanse_api::tenants::helm_status::{LABEL_SYNCED, installer};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, Service};
@@ -34,10 +35,6 @@ pub(super) struct Cluster<'a> {
     pub(super) reader: Reader<'a>,
     /// The release, with credentials that are valid only in its namespace.
     pub(super) release: Release,
-}
-
-fn installer(tenant: &str) -> String {
-    format!("hanse:vcluster-installer:{tenant}")
 }
 
 impl<'a> Cluster<'a> {

@@ -12,6 +12,7 @@
 //! - `worker`: the task that executes the steps of one tenant, and reports its state.
 //! - `shared`: the state of all workers.
 //! - `cluster`: requests to the connected cluster.
+//! - `host_content`: applies the `spaceTemplate` in the host namespace.
 //! - `traffic`: switches requests from one control plane pod to the next.
 //! - `controllers`: checks the controller manager of a new pod.
 //! - `own_store`: keeps the objects of a tenant whose state is in its host from blocking a start.
@@ -20,6 +21,7 @@
 mod cluster;
 mod controllers;
 mod deployed;
+mod host_content;
 mod own_store;
 mod plan;
 mod record;
@@ -42,6 +44,7 @@ use cluster::Cluster;
 use hanse_api::fleet::intent::TenantIntent;
 use hanse_api::{ApiResult, Reason, Status};
 use hanse_tunnel::{Body, RequestHead, TunnelError};
+use host_content::HostContent;
 use http::Response;
 use http_body_util::BodyExt;
 use record::Record;
@@ -71,12 +74,15 @@ impl TenantRuntime for HelmRuntime {
             cluster: &self.connected.name,
         };
         let limits = NamespaceLimits::new(&self.connected.host, owner);
+        let content = HostContent::new(self, tenant);
+        let (wanted_sender, wanted_content) = watch::channel(None);
         // Any step may be interrupted. The next agent continues from the record.
         tokio::select! {
             () = shutdown.cancelled() => {}
             never = limits.meter(desired.clone(), |intent| desired_namespace(intent.as_ref()?)) => match never {},
             never = limits.maintain(desired.clone(), |intent| desired_limits(intent.as_ref()?)) => match never {},
-            () = Box::pin(Worker::new(self, tenant, &limits, desired).run()) => {}
+            never = Box::pin(content.maintain(wanted_content, desired.clone())) => match never {},
+            () = Box::pin(Worker::new(self, tenant, &limits, desired).run(wanted_sender)) => {}
         }
     }
 

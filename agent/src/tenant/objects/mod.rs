@@ -63,17 +63,34 @@ struct Target {
     digest: String,
 }
 
-fn target_of(intent: Option<&TenantIntent>) -> Option<Target> {
-    intent.map(|intent| Target {
-        epoch: intent.epoch,
-        digest: intent.objects_digest.clone(),
-    })
+/// The objects of a definition that a syncer applies.
+#[derive(Clone, Copy)]
+enum Part {
+    /// Those inside the tenant cluster or space.
+    Inside,
+    /// Those in the host namespace of a vCluster.
+    HostNamespace,
+}
+
+impl Part {
+    fn target_of(self, intent: Option<&TenantIntent>) -> Option<Target> {
+        let intent = intent?;
+        let digest = match self {
+            Self::Inside => &intent.objects_digest,
+            Self::HostNamespace => &intent.helm.as_ref()?.host_objects_digest,
+        };
+        Some(Target {
+            epoch: intent.epoch,
+            digest: digest.clone(),
+        })
+    }
 }
 
 /// Task that keeps the objects of one tenant in sync.
 pub(crate) struct ObjectSyncer {
     host: Arc<Host>,
     tenant: String,
+    part: Part,
     desired: watch::Receiver<Option<TenantIntent>>,
     health: watch::Receiver<Health>,
 }
@@ -88,8 +105,17 @@ impl ObjectSyncer {
         Self {
             host: host.clone(),
             tenant: tenant.to_owned(),
+            part: Part::Inside,
             desired: desired.clone(),
             health: health.clone(),
+        }
+    }
+
+    /// Returns the syncer of the objects in the host namespace of a vCluster.
+    pub(crate) fn in_host_namespace(self) -> Self {
+        Self {
+            part: Part::HostNamespace,
+            ..self
         }
     }
 
@@ -112,12 +138,13 @@ impl ObjectSyncer {
     /// Like [`Self::run`], with a client that may be confined to the namespace of a space. `storage` returns the place
     /// of the inventory at a host epoch.
     pub(crate) async fn run_with(mut self, api: ApiClient, storage: impl Fn(u64) -> Storage) -> Result<(), AgentError> {
+        let part = self.part;
         let mut desired = self.desired.clone();
         loop {
-            let target = target_of(desired.borrow_and_update().as_ref());
+            let target = part.target_of(desired.borrow_and_update().as_ref());
             let changed = async {
                 desired
-                    .wait_for(|intent| target_of(intent.as_ref()) != target)
+                    .wait_for(|intent| part.target_of(intent.as_ref()) != target)
                     .await
                     .is_ok()
             };
@@ -177,7 +204,10 @@ impl ObjectSyncer {
             retained,
         };
         let result = Some(result).filter(|result| *result != ApplyResult::default());
-        self.host.status_cache.set_objects(&self.tenant, result);
+        match self.part {
+            Part::Inside => self.host.status_cache.set_objects(&self.tenant, result),
+            Part::HostNamespace => self.host.status_cache.set_host_objects(&self.tenant, result),
+        }
     }
 
     /// Gets the objects from a server, and retries until it succeeds.

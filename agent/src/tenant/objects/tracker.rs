@@ -392,7 +392,9 @@ impl Tracker {
             ));
         };
         if !self.can_have(&resource) {
-            return Err(format!("a space cannot have {id}, because it is not namespaced"));
+            return Err(format!(
+                "a space or a spaceTemplate cannot have {id}, because it is not namespaced"
+            ));
         }
         Ok(Location {
             is_watched: self.watch(&resource, true).await,

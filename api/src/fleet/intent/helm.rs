@@ -55,6 +55,12 @@ pub struct HelmIntent {
     /// True if a compute quota applies. The agent then asks a server for the limits of the namespace.
     #[serde(skip_serializing_if = "is_default")]
     pub has_quota: bool,
+    /// Labels and annotations of the namespace.
+    #[serde(skip_serializing_if = "is_default")]
+    pub host_metadata: crate::tenants::definition::Metadata,
+    /// Digest of the objects to apply in the namespace. The agent fetches them with a store call.
+    #[serde(skip_serializing_if = "is_default")]
+    pub host_objects_digest: String,
     /// Desired chart and values.
     #[serde(skip_serializing_if = "is_default")]
     pub config: HelmConfig,

@@ -9,7 +9,7 @@ mod unavailable;
 
 use super::helm_policy::privileged;
 use super::reader::{Reader, field, printable};
-use super::{MAX_FINDINGS, TenantConfig, arguments, control_plane, network, unsupported};
+use super::{MAX_FINDINGS, TenantConfig, arguments, control_plane, host_content, network, unsupported};
 use crate::compatibility::{Finding, Impact};
 use crate::fleet::intent::{ChartRef, HelmConfig};
 use crate::name::check_label;
@@ -97,6 +97,7 @@ impl HelmSettings {
 
         let mut own = unsupported::in_definition(definition, &config.sleep);
         own.retain(|finding| ![CHART_NAME, CHART_REPO, CHART_VERSION].contains(&finding.field.as_str()));
+        own.retain(|finding| !finding.field.starts_with(host_content::FIELD));
         for finding in &mut own {
             if finding.field.starts_with("helmRelease.chart.") {
                 *finding = Finding::new(
@@ -326,6 +327,7 @@ pub fn resolve(
 ) -> Result<HelmConfig, Vec<Cause>> {
     let settings = &config.helm;
     let mut errors = [config.errors.clone(), settings.errors(vci)].concat();
+    errors.extend(config.host_content.refusals(template_name(vci).is_some()));
     for error in &mut errors {
         error.field = format!("{}.{}", definition_path(vci), error.field);
     }

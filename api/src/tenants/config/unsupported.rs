@@ -31,7 +31,7 @@ const DEFINITION_RULES: [(&str, Impact, &str); 5] = [
     (
         "spaceTemplate.",
         Impact::Lost,
-        "nothing is added to a namespace of the host",
+        "only the helm runtime gives a tenant cluster a namespace on its host",
     ),
 ];
 /// Fields of a definition that are implemented.

@@ -26,15 +26,12 @@ fn tenant(parameters: &str) -> VirtualClusterInstance {
     serde_json::from_value(tenant).unwrap()
 }
 
-/// Renders `text` as YAML in a part of a definition whose content Hanse does not interpret.
+/// Renders `text` as YAML in a part of a definition that only the `helm` runtime interprets.
 fn render_text(definitions: Value, text: &str, parameters: &str) -> Result<String, TemplateError> {
     let template = spec(json!({ "parameters": definitions, "template": { "spaceTemplate": { "objects": text } } }));
     assert_eq!(validate(&template), [], "{text}");
     let definition = render(select(&template, "").unwrap(), &tenant(parameters), None)?;
-    Ok(definition.other["spaceTemplate"]["objects"]
-        .as_str()
-        .unwrap()
-        .to_owned())
+    Ok(definition.space_template.objects)
 }
 
 fn fields(error: &TemplateError) -> Vec<&str> {

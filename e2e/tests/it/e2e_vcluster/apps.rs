@@ -354,6 +354,41 @@ fn apps_work_in_a_tenant_of_the_process_runtime() -> Result<()> {
     check_tenant("apps-process", REGION)
 }
 
+/// A template whose `spaceTemplate` has a label, objects and an app.
+const SPACE_TEMPLATE: &str = r#"
+apiVersion: management.loft.sh/v1
+kind: VirtualClusterTemplate
+metadata: {name: NAME}
+spec:
+  parameters: [{variable: object, options: [first, second], defaultValue: first}]
+  template:
+    spaceTemplate:
+      metadata: {labels: {tier: "{{ .Values.object }}"}}
+      apps: [{name: NAME, releaseName: beside}]
+      objects: |
+        apiVersion: v1
+        kind: ConfigMap
+        metadata: {name: {{ .Values.object }} }
+"#;
+
+#[test]
+fn space_template_fills_the_host_namespace_of_a_vcluster() -> Result<()> {
+    let (admin, member) = start("apps-host")?;
+    admin.fixture.apply(MANAGEMENT, admin.expand(SPACE_TEMPLATE))?;
+    member.run("hanse create shop -p NAME -t NAME --cluster CLUSTER")?;
+
+    let host = "kubectl --context CLUSTER -n loft-NAME-v-shop";
+    admin.wait_for(&format!("{host} get configmap first beside"))?;
+    admin.run(&format!("{host} delete configmap first"))?;
+    admin.wait_for(&format!("{host} get configmap first"))?;
+
+    member.run("hanse update shop -p NAME --set object=second --yes")?;
+    admin.wait_for(&format!(
+        "{host} get configmap second; {host} get namespace -l tier=second | grep loft-NAME-v-shop
+         test -z \"$({host} get configmap first --ignore-not-found)\""
+    ))
+}
+
 #[test]
 fn apps_work_in_a_tenant_of_the_helm_runtime() -> Result<()> {
     check_tenant("apps-helm", CLUSTER)

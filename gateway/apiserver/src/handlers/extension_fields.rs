@@ -27,18 +27,21 @@ enum Extension {
     },
 }
 
+const APPS: Extension = Items {
+    list: "apps",
+    keys: &["name", "namespace", "releaseName"],
+    each: &[Fields(&["dependsOn"])],
+};
+const CHARTS: Extension = Items {
+    list: "charts",
+    keys: &["name", "releaseName", "releaseNamespace"],
+    each: &[Fields(&["dependsOn"])],
+};
 const DEFINITION: &[Extension] = &[
     Fields(&["instanceTemplate.spec"]),
-    Items {
-        list: "apps",
-        keys: &["name", "namespace", "releaseName"],
-        each: &[Fields(&["dependsOn"])],
-    },
-    Items {
-        list: "charts",
-        keys: &["name", "releaseName", "releaseNamespace"],
-        each: &[Fields(&["dependsOn"])],
-    },
+    APPS,
+    CHARTS,
+    Member("spaceTemplate", &[APPS, CHARTS]),
 ];
 const INSTANCE: &[Extension] = &[
     Fields(&settings::NAMES),

@@ -6,6 +6,7 @@ use crate::runtimes::hosted::error::Error;
 use crate::runtimes::hosted::observed::{Pod, Workload};
 use crate::runtimes::vcluster::cluster::Cluster;
 use crate::runtimes::vcluster::deployed;
+use crate::runtimes::vcluster::host_content::HostContent;
 use crate::runtimes::vcluster::plan::Change;
 use crate::runtimes::vcluster::shared::desired_limits;
 use crate::runtimes::vcluster::values::Rendered;
@@ -83,7 +84,11 @@ impl Worker<'_> {
             (Change::ScaleUp(workload), _) => self.wake(cluster, workload).await,
             (Change::DeleteSyncedPods, _) => cluster.delete_synced_pods().await,
             (Change::Uninstall, _) => Ok(self.host.helm.uninstall_without_hooks(&cluster.release).await?),
-            (Change::DeleteNamespace, _) => cluster.delete_namespace().await,
+            (Change::DeleteNamespace, _) => {
+                let content = HostContent::new(self.runtime, self.tenant);
+                Box::pin(content.release(&cluster.release.namespace)).await;
+                cluster.delete_namespace().await
+            }
         }
     }
 

@@ -7,6 +7,7 @@ mod changes;
 mod report;
 
 use super::cluster::Cluster;
+use super::host_content;
 use super::own_store::Unblockers;
 use super::plan::{self, Change, Probed, Progress, Step, Stop};
 use super::record::Record;
@@ -147,8 +148,8 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Runs until the tenant is removed.
-    pub(super) async fn run(mut self) {
+    /// Runs until the tenant is removed. `content` receives what may be applied in the host namespace.
+    pub(super) async fn run(mut self, content: watch::Sender<Option<host_content::Wanted>>) {
         loop {
             let desired = self.desired.borrow_and_update().clone();
             self.observed_at = self.host.clock.mono();
@@ -176,6 +177,10 @@ impl<'a> Worker<'a> {
             };
 
             self.report(desired.as_ref());
+            let wanted = desired.as_ref().filter(|_| self.may_fill_namespace());
+            let wanted = wanted.and_then(host_content::Wanted::of);
+            content.send_if_modified(|current| std::mem::replace(current, wanted.clone()) != wanted);
+
             let is_connected = self.traffic.serving().is_none_or(|pod| pod.is_healthy);
             if is_connected && self.error.as_ref().is_none_or(|(error, _)| !error.retryable()) {
                 host.data_paths.set_up(self.tenant);
@@ -190,6 +195,14 @@ impl<'a> Worker<'a> {
 
         self.traffic.close();
         self.host.status_cache.remove(self.tenant);
+    }
+
+    /// Returns true if the tenant should run, and this replica has prepared a namespace that still belongs to it.
+    fn may_fill_namespace(&self) -> bool {
+        let is_prepared = self.attempt.goal == Goal::Run && !self.attempt.prepare_at.is_zero();
+        // The result of applying the objects is kept only as a part of a report.
+        let has_report = self.host.status_cache.contains(self.tenant);
+        self.is_leader && is_prepared && has_report && self.observed.namespace == NamespaceState::Owned
     }
 
     fn log(&self, error: &Error, previous: Option<&(Error, Duration)>) {

@@ -94,8 +94,9 @@ pub(crate) async fn admit_charts(
     old: &Definition,
     new: &Definition,
 ) -> ApiResult<()> {
-    for entry in &new.charts {
-        if !old.charts.iter().any(|existing| existing.chart == entry.chart) {
+    let known = Vec::from_iter(old.charts.iter().chain(&old.space_template.charts));
+    for entry in Vec::from_iter(new.charts.iter().chain(&new.space_template.charts)) {
+        if !known.iter().any(|existing| existing.chart == entry.chart) {
             require_secrets(authz, Some(project), &entry.chart).await?;
         }
     }

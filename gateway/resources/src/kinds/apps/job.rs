@@ -17,6 +17,7 @@ use hanse_api::kinds::{APPS, PROJECT_SECRETS};
 use hanse_api::meta::Object;
 use hanse_api::name::project_namespace;
 use hanse_api::status::{Reason, Status};
+use hanse_api::tenants::helm_status::confined_installer;
 use hanse_api::tenants::space;
 use hanse_template::{BuiltIns, TemplateError};
 use serde_json::{Value, json};
@@ -45,8 +46,9 @@ pub async fn build_job(context: &Context, instance: &AppInstance) -> Result<AppJ
         Some(Box::pin(content(context, instance)).await?)
     };
 
+    let is_inside = matches!(target, Target::Tenant { .. }) && !instance.spec.destination.is_host_namespace();
     Ok(AppJob {
-        tenant: matches!(target, Target::Tenant { .. }).then(|| status.destination_uid.clone()),
+        tenant: is_inside.then(|| status.destination_uid.clone()),
         identity,
         namespace: status.release_namespace.clone(),
         release: release_name(instance).to_owned(),
@@ -88,7 +90,15 @@ async fn authorize(context: &Context, instance: &AppInstance, target: &Target<'_
 /// administrator of the tenant cluster or space instead, like its `objects`.
 async fn identity(context: &Context, instance: &AppInstance, target: &Target<'_>) -> Result<Principal, AppResult> {
     let uid = &instance.status.destination_uid;
+    let is_on_host = instance.spec.destination.is_host_namespace();
     match (instance.status.from_template, target) {
+        (true, _) if is_on_host => return Ok(confined_installer(uid)),
+        (false, _) if is_on_host => {
+            return Err(AppResult::failure(
+                "Forbidden",
+                "only a template installs apps in a host namespace",
+            ));
+        }
         (true, Target::Space { .. }) => return Ok(space::identity(uid, TEMPLATE_USER, [CLUSTER_ADMIN])),
         (true, Target::Tenant { .. }) => {
             let user = TEMPLATE_USER.to_owned();
@@ -221,6 +231,7 @@ pub(super) fn render(instance: &AppInstance, app: Option<&App>) -> Result<Option
 /// Returns the run of `script` for the current operation of `instance`.
 fn script_run(instance: &AppInstance, script: &Script) -> ScriptRun {
     let site = match instance.spec.destination.get() {
+        _ if instance.spec.destination.is_host_namespace() => Site::Namespace,
         Some((DestinationKind::Tenant, _)) => Site::Tenant,
         Some((DestinationKind::Cluster, _)) => Site::Cluster,
         Some((DestinationKind::Space, _)) | None => Site::Namespace,

@@ -463,6 +463,7 @@ fn changes_grants(old: &Definition, new: &Definition) -> bool {
         || old.objects != new.objects
         || old.charts != new.charts
         || old.apps != new.apps
+        || old.space_template != new.space_template
         || deploy::differs(&old.helm_release.values, &new.helm_release.values)
 }
 
