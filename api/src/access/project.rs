@@ -14,6 +14,7 @@ use crate::nodes::labels::ALL_GPUS_QUOTA;
 use crate::services::argocd::ArgoCdSpec;
 use crate::status::Cause;
 use crate::tenants::InstanceKind;
+use crate::tenants::host_namespace::NamespacePattern;
 use crate::tenants::maintenance::MaintenanceWindow;
 use crate::tenants::settings::non_empty;
 use schemars::JsonSchema;
@@ -163,6 +164,9 @@ pub struct ProjectSpec {
     /// With `disabled: true`, members may create tenant clusters without a template.
     #[serde(skip_serializing_if = "is_default")]
     pub require_template: RequireTemplate,
+    /// Names of the host namespaces of new tenant clusters and spaces. The project's administrators cannot change it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace_pattern: Option<Box<NamespacePattern>>,
     /// What happens to the service account tokens and client certificates of a tenant cluster when a user who could
     /// have obtained one loses access. The project's administrators cannot change it.
     #[serde(skip_serializing_if = "is_default")]

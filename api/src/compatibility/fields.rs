@@ -78,12 +78,6 @@ static SECTIONS: &[Section] = &[
                 Harmless,
                 "a project's namespace exists only in the management API",
             ),
-            field(
-                "namespacePattern",
-                "object",
-                Lost,
-                "host namespaces get their default names",
-            ),
         ],
     },
     Section {
@@ -620,7 +614,7 @@ mod tests {
             ),
             (
                 &kinds::PROJECTS,
-                json!({ "requirePreset": { "disabled": true }, "namespacePattern": { "space": "" } }),
+                json!({ "requirePreset": { "disabled": true }, "namespaceTemplate": { "metadata": {} } }),
                 vec![],
             ),
             (

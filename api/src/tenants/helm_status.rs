@@ -1,5 +1,6 @@
 //! The part of a tenant cluster's status that describes its release of the vCluster chart.
 
+use super::host_namespace::usual_name;
 use crate::access::{GROUP_AUTHENTICATED, Principal};
 use crate::fleet::intent::{BackingStore, HelmConfig};
 use crate::meta::ObjectMeta;
@@ -52,12 +53,10 @@ pub struct HelmStatus {
     pub applied: Option<HelmConfig>,
 }
 
-/// Returns the host namespace of a tenant cluster. It has a suffix if the usual name is too long or `is_taken`.
-///
-/// Users cannot choose it, because the host may grant rights to a namespace that does not exist yet.
+/// Returns the default host namespace of a tenant cluster. It has a suffix if the usual name is too long or `is_taken`.
 pub fn host_namespace(tenant: &ObjectMeta, is_taken: impl Fn(&str) -> bool) -> String {
     let project = tenant.namespace.as_deref().and_then(project_of_namespace);
-    let usual = format!("loft-{}-v-{}", project.unwrap_or_default(), tenant.name);
+    let usual = usual_name(project.unwrap_or_default(), &tenant.name);
     if check_label(&usual).is_ok() && !is_taken(&usual) {
         return usual;
     }

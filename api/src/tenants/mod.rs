@@ -13,6 +13,7 @@ pub mod external;
 pub mod helm_status;
 pub mod home;
 pub mod host_name;
+pub mod host_namespace;
 pub mod idle;
 pub(crate) mod instance_kind;
 pub mod instance_metadata;

@@ -33,7 +33,7 @@ pub struct ClusterRef {
     /// Name of the connected cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cluster: String,
-    /// Host namespace.
+    /// Host namespace. Only a user who may update the connected cluster can choose it. It must not exist yet.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub namespace: String,
     /// Name in the host namespace, as shown by the `vcluster` CLI.

@@ -6,6 +6,7 @@
 //! - `budget`: the limits; `pattern`: regular expressions within them.
 //! - `text`: strings that record their untrusted parts; `yaml`: detects YAML injection with them.
 //! - [`app`]: the same rules for the versions, parameters and values of apps.
+//! - [`namespace`]: renders the names of host namespaces.
 //! - [`trial`]: renders a template before its tenant clusters, or their hosts, are known.
 //! - [`update`]: decides when a template reaches a tenant cluster, and applies it.
 //!
@@ -23,6 +24,7 @@ mod definition;
 mod error;
 mod evaluator;
 mod functions;
+pub mod namespace;
 mod parameters;
 mod pattern;
 mod program;

@@ -48,7 +48,7 @@ pub struct BuiltIns<'a> {
 }
 
 impl<'a> BuiltIns<'a> {
-    fn of(tenant: &'a VirtualClusterInstance, cluster: Option<&'a Cluster>) -> Self {
+    pub(crate) fn of(tenant: &'a VirtualClusterInstance, cluster: Option<&'a Cluster>) -> Self {
         let reference = &tenant.spec.cluster_ref;
         let helm = tenant.status.helm.as_ref();
         let owner = tenant.spec.owner.as_ref();
@@ -437,6 +437,21 @@ pub(crate) fn render_values(
         text: &mut text,
     })?;
     Ok((text, values))
+}
+
+/// Renders a text that is a single name. The error describes the failure.
+pub(crate) fn render_name(source: &str, built_ins: BuiltIns<'_>) -> std::result::Result<String, String> {
+    let mut renderer = Renderer {
+        cx: Context::new(),
+        arguments: Vec::new(),
+        built_ins,
+        rendered_bytes: 0,
+    };
+    let mut text = source.to_owned();
+    renderer
+        .try_render(&mut text, false)
+        .map_err(|RenderError(message)| message)?;
+    Ok(text)
 }
 
 /// Renders one YAML text for a preview. There are no parameter definitions, so each value in `parameters` has the type

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use hanse_api::access::Project;
 use hanse_api::access::limits::CLUSTER_TENANTS;
-use hanse_api::fleet::intent::BackingStore;
+use hanse_api::fleet::intent::{BackingStore, Runtime};
 use hanse_api::fleet::placement::{
     Candidate, NO_NODES, PlacementRequest, choose, full_clusters, only_revoked, remedy_for_no_nodes, runtime_on,
 };
@@ -32,6 +32,7 @@ use hanse_api::kinds::{CLUSTERS, FINALIZER_TENANT, PROJECTS, STORE_GROUPS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::external::{ExternalRelease, is_external};
+use hanse_api::tenants::host_namespace::usual_name;
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::Op;
@@ -309,6 +310,13 @@ fn find_host<'a>(
         message: format!("cluster {} no longer exists", chosen.cluster),
     };
     let cluster = cache.clusters.get_by_name(&chosen.cluster).ok_or_else(vanished)?;
+    if runtime_on(&cluster.object, tenant, cache.config(object_ref)) == Runtime::Helm
+        && let Some(message) = crate::tenants::helm::namespace_conflict(cache, tenant)
+    {
+        let reason = "NamespaceTaken";
+        return Err(Unschedulable { reason, message });
+    }
+
     Ok(ChosenHost {
         project,
         cluster,
@@ -429,7 +437,7 @@ fn plan_assignment(
     let host = &mut hosted.spec.cluster_ref;
     host.cluster.clone_from(cluster);
     if host.namespace.is_empty() {
-        host.namespace = format!("loft-{project_name}-v-{}", object_ref.name);
+        host.namespace = usual_name(project_name, &object_ref.name);
     }
     if host.virtual_cluster.is_empty() {
         host.virtual_cluster.clone_from(&object_ref.name);

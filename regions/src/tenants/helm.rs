@@ -13,6 +13,7 @@ use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::helm;
 use hanse_api::tenants::deletion::retention::has_run;
 use hanse_api::tenants::helm_status::{HelmStatus, host_namespace, release_name};
+use hanse_api::tenants::host_namespace::usual_name;
 use hanse_api::tenants::virtual_cluster_instance::{custom_roles, template_name};
 use hanse_controller::ObjectRef;
 
@@ -82,24 +83,51 @@ pub(crate) fn deleted_in_region(cache: &ManagementCache, cluster: &str) -> Vec<T
     }))
 }
 
-/// Names the release of a tenant cluster that is being placed, if it has the `helm` runtime.
+/// Returns true if a tenant cluster other than the one with the UID `uid` has the host namespace `name`.
+///
+/// Namespaces are unique across all clusters, because a tenant keeps its own when it moves.
+fn is_namespace_taken(cache: &ManagementCache, name: &str, uid: &str) -> bool {
+    let users = cache.by_host_namespace.get(name).iter();
+    let mut users = users.filter_map(|key| cache.tenants.object(key));
+    // A deleted tenant cluster keeps its namespace too.
+    let clusters = cache.clusters.objects();
+    let intents = clusters.filter_map(|cluster| cache.intents.get_by_name(cluster.name()));
+    let mut listed = intents.flat_map(|intent| &intent.object.spec.tenants);
+    users.any(|other| other.metadata.uid != uid)
+        || listed.any(|other| other.helm.as_ref().is_some_and(|h| h.namespace == name) && other.tenant != uid)
+}
+
+/// Returns the namespace that an administrator or the project's pattern has chosen for a release that has none yet.
+fn chosen_namespace(tenant: &VirtualClusterInstance) -> Option<&str> {
+    let project = hanse_api::name::project_of_namespace(tenant.namespace()).unwrap_or_default();
+    let name = &tenant.spec.cluster_ref.namespace;
+    let has_none = tenant
+        .status
+        .helm
+        .as_ref()
+        .is_none_or(|release| release.namespace.is_empty());
+    (has_none && !name.is_empty() && *name != usual_name(project, tenant.name())).then_some(name.as_str())
+}
+
+/// Returns the reason why a new release cannot have the namespace that was chosen for it.
+pub(crate) fn namespace_conflict(cache: &ManagementCache, tenant: &VirtualClusterInstance) -> Option<String> {
+    let name = chosen_namespace(tenant).filter(|name| is_namespace_taken(cache, name, &tenant.metadata.uid))?;
+    Some(format!(
+        "the host namespace {name} belongs to another tenant cluster, or to a deleted one whose data is still kept; \
+         purge that one, or create this one again with another name"
+    ))
+}
+
+/// Names the release of a tenant cluster that is being placed, if it has the `helm` runtime. The caller has ruled out a
+/// [`namespace_conflict`].
 pub(crate) fn assign(cache: &ManagementCache, tenant: &mut VirtualClusterInstance, backing_store: BackingStore) {
     if tenant.status.runtime != Some(Runtime::Helm) {
         return;
     }
 
+    let chosen = chosen_namespace(tenant).map(str::to_owned);
     let meta = &tenant.metadata;
-    // Namespaces are unique across all clusters, because a tenant keeps its own when it moves.
-    let is_taken = |name: &str| {
-        let users = cache.by_host_namespace.get(name).iter();
-        let mut users = users.filter_map(|key| cache.tenants.object(key));
-        // A deleted tenant cluster keeps its namespace too.
-        let clusters = cache.clusters.objects();
-        let intents = clusters.filter_map(|cluster| cache.intents.get_by_name(cluster.name()));
-        let mut listed = intents.flat_map(|intent| &intent.object.spec.tenants);
-        users.any(|other| other.metadata.uid != meta.uid)
-            || listed.any(|other| other.helm.as_ref().is_some_and(|h| h.namespace == name) && other.tenant != meta.uid)
-    };
+    let is_taken = |name: &str| is_namespace_taken(cache, name, &meta.uid);
 
     // A restored tenant cluster already has a release.
     let release = tenant.status.helm.get_or_insert_with(|| {
@@ -109,7 +137,9 @@ pub(crate) fn assign(cache: &ManagementCache, tenant: &mut VirtualClusterInstanc
             ..HelmStatus::default()
         })
     });
-    if release.namespace.is_empty() || is_taken(&release.namespace) {
+    if let Some(chosen) = chosen {
+        release.namespace = chosen;
+    } else if release.namespace.is_empty() || is_taken(&release.namespace) {
         release.namespace = host_namespace(meta, is_taken);
     }
     if tenant.spec.cluster_ref.namespace.is_empty() {

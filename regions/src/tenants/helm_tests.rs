@@ -124,10 +124,7 @@ fn report(fixture: &mut Fixture, state: TenantState, serving: &str, failed: Opti
 /// Returns a fixture in which `demo` is ready on cluster `a`, and the digest of its configuration.
 fn running() -> (Fixture, String) {
     let mut fixture = fixture();
-    place(&mut fixture, |tenant| {
-        tenant.spec.cluster_ref.namespace = "kube-system".into()
-    })
-    .unwrap();
+    place(&mut fixture, |_| {}).unwrap();
     let release = release(&fixture, "a").unwrap();
     assert_eq!(release.namespace, "loft-default-v-demo");
     report(&mut fixture, TenantState::Ready, &release.config.digest(), None);
@@ -273,4 +270,21 @@ fn concurrent_placements_never_share_a_host_namespace() {
         placement.plan(&fixture.cache, &key, START)
     });
     assert_eq!(plans.map(|plan| plan.steps.len()), [1, 0]);
+}
+
+#[test]
+fn chosen_namespace_is_used_unless_another_tenant_has_it() {
+    let mut fixture = fixture();
+    let choose = |tenant: &mut VirtualClusterInstance| tenant.spec.cluster_ref.namespace = "team".into();
+    let host = place(&mut fixture, choose).unwrap();
+    assert_eq!(release(&fixture, &host).unwrap().namespace, "team");
+
+    let mut other = vci("other");
+    choose(&mut other);
+    fixture.tenant(&other);
+    let mut plan = scheduler::Placement::default().plan(&fixture.cache, &tenant_ref("other"), START);
+    let scheduler::Step::ReportUnschedulable { tenant, .. } = plan.steps.remove(0).step else {
+        panic!("it was placed");
+    };
+    assert!(tenant.status.message.contains("namespace team belongs to another"));
 }

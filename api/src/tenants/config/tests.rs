@@ -270,9 +270,14 @@ fn every_field_that_asks_for_something_unsupported_is_named() {
             "spec.template.helmRelease.values[sync.toHost.ingresses]",
         ]
     );
-    assert_eq!(
-        fields(&harmless),
-        ["spec.clusterRef.namespace", "spec.template.helmRelease.chart.version"]
+    assert_eq!(fields(&harmless), ["spec.template.helmRelease.chart.version"]);
+
+    vci.status.runtime = Some(Runtime::Pod);
+    let findings = TenantConfig::of(&vci).unsupported_fields(&vci);
+    assert!(
+        findings
+            .iter()
+            .any(|finding| finding.field == "spec.clusterRef.namespace")
     );
 }
 

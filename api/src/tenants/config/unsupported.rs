@@ -6,6 +6,7 @@ use super::settings;
 use crate::apps::validation::long_timeout;
 use crate::compatibility::{Finding, Impact};
 use crate::name::project_of_namespace;
+use crate::tenants::host_namespace::usual_name;
 use crate::tenants::sleep::AutoSleep;
 use crate::tenants::{Definition, VirtualClusterInstance};
 use serde_json::Value;
@@ -110,12 +111,12 @@ pub(super) fn in_spec(vci: &VirtualClusterInstance) -> Vec<Finding> {
 
     // Placement fills in this name for the clients that display it. Only the `helm` runtime creates the namespace.
     let project = vci.metadata.namespace.as_deref().and_then(project_of_namespace);
-    let generated = format!("loft-{}-v-{}", project.unwrap_or_default(), vci.metadata.name);
+    let generated = usual_name(project.unwrap_or_default(), &vci.metadata.name);
     let namespace = &vci.spec.cluster_ref.namespace;
     let actual = vci.status.helm.as_ref().map_or(&generated, |helm| &helm.namespace);
-    if !namespace.is_empty() && namespace != actual {
+    if vci.status.runtime.is_some() && !namespace.is_empty() && namespace != actual {
         let (impact, reason) = match vci.status.helm {
-            Some(_) => (Impact::Lost, "Hanse chooses the namespace"),
+            Some(_) => (Impact::Lost, "that name could not be used; see status.helm.namespace"),
             None => (Impact::Harmless, "no workload runs in a namespace of the host"),
         };
         findings.push(Finding::new("spec.clusterRef.namespace", impact, reason));

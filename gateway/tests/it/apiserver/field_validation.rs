@@ -140,10 +140,7 @@ async fn ignored_fields_produce_a_warning() {
             "spec.template.spaceTemplate.objects ",
         ),
         (json!({ "networkPeer": true }), "spec.networkPeer "),
-        (
-            json!({ "clusterRef": { "namespace": "mine" } }),
-            "spec.clusterRef.namespace ",
-        ),
+        (json!({ "clusterRef": { "namespace": "mine" } }), ""),
         (
             json!({ "template": { "forwardToken": true, "pro": { "enabled": true } } }),
             "",

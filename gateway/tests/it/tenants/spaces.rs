@@ -125,6 +125,47 @@ async fn admission_rejects_what_would_reach_beyond_the_project() {
 }
 
 #[tokio::test]
+async fn only_administrators_decide_the_names_of_host_namespaces() {
+    let (fixture, pat) = start(json!({})).await;
+    let admin = fixture.admin();
+    let project = format!("{API}/projects/lab");
+    let with_pattern =
+        |text: &str| json!({ "spec": { "namespacePattern": { "space": text, "virtualCluster": text } } });
+    let by_name = with_pattern("{{ .Values.loft.name }}-ns");
+    assert_fails(&pat.merge(&project, &by_name).await, 403, "namespacePattern");
+    assert_fails(
+        &admin.merge(&project, &with_pattern("{{")).await,
+        422,
+        "namespacePattern",
+    );
+
+    let tenants = format!("{API}/namespaces/p-lab/virtualclusterinstances");
+    for collection in [SPACES, tenants.as_str()] {
+        admin.merge(&project, &by_name).await.ok();
+        let post = async |client: &Client, name: &str, namespace: &str| {
+            let spec = json!({ "clusterRef": { "namespace": namespace } });
+            client
+                .post(collection, &json!({ "metadata": { "name": name }, "spec": spec }))
+                .await
+        };
+        assert_eq!(
+            post(&pat, "a", "").await.ok()["spec"]["clusterRef"]["namespace"],
+            "a-ns"
+        );
+        post(&pat, "b", "b-ns").await.ok();
+        assert_fails(&post(&pat, "kube", "").await, 422, "reserved");
+        assert_fails(&post(&pat, "c", "mine").await, 403, "administrator");
+        assert_fails(&post(&admin, "c", "kube-system").await, 422, "reserved");
+        post(&admin, "c", "mine").await.ok();
+
+        admin.merge(&project, &with_pattern("other")).await.ok();
+        let renamed = json!({ "spec": { "displayName": "A" } });
+        let updated = pat.merge(&format!("{collection}/a"), &renamed).await.ok();
+        assert_eq!(updated["spec"]["clusterRef"]["namespace"], "a-ns");
+    }
+}
+
+#[tokio::test]
 async fn concurrent_spaces_reserve_no_more_than_the_quotas() {
     let (fixture, pat) = start(json!({ "project": { "pods": "7", "spaceinstances": "4" } })).await;
     let bob = fixture.bob();

@@ -188,6 +188,9 @@ impl Checker<'_> {
             "Project" => typed(kind, object, |own: Project| {
                 let argo_cd = own.spec.argo_cd.if_enabled().map(|spec| spec.validate());
                 let mut report = rejected([validation::validate_project(&own), argo_cd.unwrap_or_default()].concat());
+                if let Some(patterns) = &own.spec.namespace_pattern {
+                    report.reject(hanse_template::namespace::validate(patterns));
+                }
                 report.findings.extend(self.unlisted_node_types(&own));
                 report
             }),

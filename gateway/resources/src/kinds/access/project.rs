@@ -16,6 +16,7 @@ use crate::kinds::deletion_protection::check_deletion_protection;
 use async_trait::async_trait;
 use hanse_api::access::{Owner, Project};
 use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, KindName, PROJECTS};
+use hanse_api::meta::is_default;
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::deletion::project::is_configured;
@@ -104,6 +105,10 @@ impl TypedKind for Projects {
     /// Also forbids removing the contents finalizer from a terminating project, which would orphan its objects.
     fn validate(old: Option<&Project>, new: &Project) -> Vec<Cause> {
         let mut errors = validate_project(new);
+        if let Some(patterns) = &new.spec.namespace_pattern {
+            errors.extend(hanse_template::namespace::validate(patterns));
+        }
+
         let Some(old) = old else { return errors };
         errors.extend(argocd::validate_status(old, new));
         errors.extend(quotas::validate_status(old, new));
@@ -143,6 +148,17 @@ impl TypedKind for Projects {
             if new.spec.allowed_node_types.is_some() {
                 authz
                     .require("create", &PROJECTS, Some("allowedNodeTypes"), "", None)
+                    .await?;
+            }
+            // The same user could choose the names of namespaces in connected clusters.
+            if new
+                .spec
+                .namespace_pattern
+                .as_deref()
+                .is_some_and(|patterns| !is_default(patterns))
+            {
+                authz
+                    .require("create", &PROJECTS, Some("namespacePattern"), "", None)
                     .await?;
             }
             return Ok(());

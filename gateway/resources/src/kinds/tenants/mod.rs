@@ -6,6 +6,7 @@ pub(crate) mod deletion;
 pub(crate) mod external_tenant;
 pub(crate) mod force_deletion;
 pub(crate) mod helm;
+mod host_namespace;
 mod key_rotation;
 pub(crate) mod kubernetes_version;
 pub(crate) mod sleep;

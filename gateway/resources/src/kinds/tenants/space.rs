@@ -3,7 +3,7 @@
 use super::template::{VirtualClusterTemplates, admit_template};
 use super::template_admission;
 use super::virtual_cluster_instance::{VirtualClusterInstances, phase_cell};
-use crate::admission::{AuthzContext, Change, ServedCommand, TypedKind, add_finalizer, default_to};
+use crate::admission::{AuthzContext, Change, ServedCommand, TypedKind, add_finalizer};
 use crate::columns::{Column, cell, column, wide_column};
 use crate::context::Context;
 use crate::kinds::access::grants::{TAKE_OVER_GRANTS, admit_grants, prepare_owner};
@@ -11,8 +11,7 @@ use crate::kinds::access::project::{quotas, require_active_project};
 use crate::kinds::deletion_protection::check_deletion_protection;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
-use hanse_api::kinds::{CLUSTERS, FINALIZER_SPACE, SPACE_INSTANCES, SPACE_TEMPLATES};
-use hanse_api::name::project_of_namespace;
+use hanse_api::kinds::{FINALIZER_SPACE, SPACE_INSTANCES, SPACE_TEMPLATES};
 use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_api::tenants::{VirtualClusterInstance, VirtualClusterTemplate, space};
@@ -101,8 +100,6 @@ impl TypedKind for SpaceInstances {
         // A request may omit the kind, on which admission depends.
         new.kind = SPACE_INSTANCES.kind.to_owned();
         add_finalizer(&mut new.metadata, FINALIZER_SPACE);
-        let namespace = default_namespace(new);
-        default_to(&mut new.spec.cluster_ref.namespace, &namespace);
     }
 
     fn validate(old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
@@ -110,6 +107,7 @@ impl TypedKind for SpaceInstances {
     }
 
     async fn mutate(authz: AuthzContext<'_>, old: Option<&Self::Object>, new: &mut Self::Object) -> ApiResult<()> {
+        Box::pin(super::host_namespace::admit(authz, old, new)).await?;
         Box::pin(template_admission::admit(authz, old, new, Self::validate)).await?;
         if old.is_none_or(|old| definition(old) != definition(new)) {
             space::reserve_quota(new);
@@ -120,7 +118,6 @@ impl TypedKind for SpaceInstances {
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
         let Change { new, written, .. } = change;
         if !written.is_update() {
-            admit_namespace(authz, new).await?;
             require_limits(authz.backend, new).await?;
         }
         quotas::admit_owner(authz, &change).await?;
@@ -148,24 +145,6 @@ impl TypedKind for SpaceInstances {
         // A space has no `status.survival`.
         VirtualClusterInstances::decorate(context, Caller { live: false, ..caller }, objects).await;
     }
-}
-
-fn default_namespace(space: &VirtualClusterInstance) -> String {
-    let project = project_of_namespace(space.namespace()).unwrap_or_default();
-    space::default_namespace(project, space.name())
-}
-
-/// Reserves the choice of a namespace for those who may update the connected cluster. Role bindings and exemptions
-/// from admission can name a namespace that does not exist yet.
-async fn admit_namespace(authz: AuthzContext<'_>, space: &VirtualClusterInstance) -> ApiResult<()> {
-    let cluster_ref = &space.spec.cluster_ref;
-    if cluster_ref.namespace == default_namespace(space) {
-        return Ok(());
-    }
-    let cluster = Some(cluster_ref.cluster.as_str()).filter(|name| !name.is_empty());
-    let allowed = authz.require("update", &CLUSTERS, None, "", cluster).await;
-    let reason = "spec.clusterRef.namespace: only an administrator of the connected cluster may set it; omit it";
-    allowed.map_err(|_denied| errors::forbidden(&SPACE_INSTANCES, space.name(), reason))
 }
 
 /// Rejects a new space that reserves nothing of something that its project limits, because it could use none of it.

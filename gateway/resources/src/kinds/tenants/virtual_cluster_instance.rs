@@ -160,6 +160,7 @@ impl TypedKind for VirtualClusterInstances {
     async fn mutate(authz: AuthzContext<'_>, old: Option<&Self::Object>, new: &mut Self::Object) -> ApiResult<()> {
         track_first_owner(old, new);
         crate::limits::admit_sizes(authz, old, new).await?;
+        Box::pin(super::host_namespace::admit(authz, old, new)).await?;
         Box::pin(template_admission::admit(authz, old, new, validate_all)).await?;
         if old.is_none() {
             crate::limits::set_defaults(&authz.backend.objects, new).await?;
