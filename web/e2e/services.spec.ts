@@ -175,10 +175,12 @@ test('a member sees where Argo CD runs, and finds its fields in the API referenc
   const card = page.getByRole('region', { name: 'Argo CD' });
   await expect(card).toContainText('not enabled');
   await api('PATCH', `${TENANTS}/shop`, { metadata: { labels: { 'loft.sh/import-argocd': 'true' } } });
-  const argoCD = { enabled: true, virtualClusterInstance: 'shop' };
+  const sso = { enabled: true, host: 'argocd.example.com' };
+  const argoCD = { enabled: true, virtualClusterInstance: 'shop', sso };
   await api('PATCH', `${LOFT}/projects/${project}`, { spec: { argoCD } });
   await expect(card.getByRole('link')).toHaveText(['shop']);
   await expect(card).toContainText('Not synced');
+  await expect(card).toContainText(sso.host);
 
   await page.getByRole('link', { name: 'API reference' }).click();
   await page.getByRole('link', { name: 'Fields' }).click();

@@ -82,24 +82,6 @@ static SECTIONS: &[Section] = &[
     },
     Section {
         kind: &kinds::PROJECTS,
-        parents: &["spec.argoCD"],
-        fields: &[
-            field(
-                "sso",
-                "object",
-                Lost,
-                "Argo CD is not configured for login; create an OIDCClient for it",
-            ),
-            field(
-                "project",
-                "object",
-                Lost,
-                "no AppProject is created; create one in Argo CD",
-            ),
-        ],
-    },
-    Section {
-        kind: &kinds::PROJECTS,
         parents: &["spec.vault"],
         fields: &[field(
             "skipTLSVerify",

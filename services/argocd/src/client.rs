@@ -1,4 +1,4 @@
-//! Requests for the Secrets at a destination. They bypass the gateway, so they are no activity of a tenant cluster.
+//! Requests for the objects at a destination. They bypass the gateway, so they are no activity of a tenant cluster.
 //!
 //! The destination is not trusted, and a response may quote a key. Errors therefore repeat only the status code.
 
@@ -8,9 +8,9 @@ use std::time::Duration;
 use hanse_api::fleet::TenantStore;
 use hanse_api::name::{check_subdomain, project_namespace};
 use hanse_base::clock::timeout;
-use hanse_k8s::{ApiClient, ApiError, Page, Recipient};
+use hanse_k8s::{ApiClient, ApiError, Page, Recipient, optional};
 use hanse_tunnel::Target;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::access::Access;
 use crate::error::{Problem, SyncError, problem};
@@ -21,6 +21,32 @@ use crate::secret::{LABEL_PROJECT_UID, Secret};
 const PASS_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum size of a response in bytes, enough for the Secrets of the largest project.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
+
+/// A kind of the objects in Argo CD's namespace.
+pub(crate) struct Kind {
+    /// Path of its group and version.
+    prefix: &'static str,
+    /// Its name in the plural.
+    name: &'static str,
+    /// The verbs that the integration needs.
+    verbs: &'static str,
+}
+
+const SECRETS: Kind = Kind {
+    prefix: "/api/v1",
+    name: "Secrets",
+    verbs: "list, create, patch or delete",
+};
+pub(crate) const CONFIG_MAPS: Kind = Kind {
+    prefix: "/api/v1",
+    name: "ConfigMaps",
+    verbs: "get or patch",
+};
+pub(crate) const APP_PROJECTS: Kind = Kind {
+    prefix: "/apis/argoproj.io/v1alpha1",
+    name: "AppProjects",
+    verbs: "get, create, patch or delete",
+};
 
 pub(crate) fn unavailable() -> Problem {
     let message = "the cluster in which Argo CD runs is asleep, is not ready or does not respond in time";
@@ -69,7 +95,9 @@ impl<'a> Client<'a> {
     /// Returns the project's Secrets by name.
     pub(crate) async fn list(&self) -> Result<BTreeMap<String, Secret>, Problem> {
         let query = format!("?labelSelector={LABEL_PROJECT_UID}%3D{}", self.destination.project_uid);
-        let list: Page<Secret> = self.send("GET", self.api.get(&self.path(&query))).await?;
+        let list: Page<Secret> = self
+            .send(&SECRETS, "GET", self.api.get(&self.path(&SECRETS, &query)))
+            .await?;
         let named = list
             .items
             .into_iter()
@@ -87,27 +115,68 @@ impl<'a> Client<'a> {
     ) -> Result<(), Problem> {
         let query = format!("?fieldManager=hanse{}", if dry_run { "&dryRun=All" } else { "" });
         let Some(listed) = listed else {
-            let path = self.path(&query);
-            return self.send("POST", self.api.create(&path, &json!(secret))).await;
+            let path = self.path(&SECRETS, &query);
+            return self
+                .send(&SECRETS, "POST", self.api.create(&path, &json!(secret)))
+                .await;
         };
         secret.metadata.resource_version = listed.metadata.resource_version.clone();
-        let path = self.path(&format!("/{}{query}", secret.metadata.name));
-        self.send("PATCH", self.api.merge(&path, &json!(secret))).await
+        let path = self.path(&SECRETS, &format!("/{}{query}", secret.metadata.name));
+        self.send(&SECRETS, "PATCH", self.api.merge(&path, &json!(secret)))
+            .await
     }
 
     /// Deletes a listed Secret.
     pub(crate) async fn delete(&self, name: &str, listed: &Secret) -> Result<(), Problem> {
         let options = json!({ "preconditions": { "uid": listed.metadata.uid } });
-        let path = self.path(&format!("/{name}"));
-        self.send("DELETE", self.api.delete_with(&path, &options)).await
+        let path = self.path(&SECRETS, &format!("/{name}"));
+        self.send(&SECRETS, "DELETE", self.api.delete_with(&path, &options))
+            .await
     }
 
-    fn path(&self, suffix: &str) -> String {
+    /// Returns the object `name`, if it exists.
+    pub(crate) async fn read(&self, kind: &Kind, name: &str) -> Result<Option<Value>, Problem> {
+        let path = self.path(kind, &format!("/{name}"));
+        self.send(kind, "GET", async { optional(self.api.get(&path).await) })
+            .await
+    }
+
+    /// Creates `object`.
+    pub(crate) async fn create(&self, kind: &Kind, object: &Value) -> Result<(), Problem> {
+        let path = self.path(kind, "?fieldManager=hanse");
+        self.send(kind, "POST", self.api.create(&path, object)).await
+    }
+
+    /// Sends a server-side apply of the object `name`.
+    pub(crate) async fn apply(&self, kind: &Kind, name: &str, object: &Value) -> Result<(), Problem> {
+        let path = self.path(kind, &format!("/{name}"));
+        self.send(kind, "PATCH", self.api.apply(&path, object)).await.map(drop)
+    }
+
+    /// Sends a merge patch of the object `name`.
+    pub(crate) async fn merge(&self, kind: &Kind, name: &str, patch: &Value) -> Result<(), Problem> {
+        let path = self.path(kind, &format!("/{name}?fieldManager=hanse"));
+        self.send(kind, "PATCH", self.api.merge(&path, patch)).await
+    }
+
+    /// Deletes the object `name`, if it has this UID.
+    pub(crate) async fn remove(&self, kind: &Kind, name: &str, uid: &str) -> Result<(), Problem> {
+        let path = self.path(kind, &format!("/{name}"));
+        self.send(kind, "DELETE", self.api.delete(&path, uid)).await
+    }
+
+    fn path(&self, kind: &Kind, suffix: &str) -> String {
         let namespace = self.destination.spec.namespace();
-        format!("/api/v1/namespaces/{namespace}/secrets{suffix}")
+        let resource = kind.name.to_ascii_lowercase();
+        format!("{}/namespaces/{namespace}/{resource}{suffix}", kind.prefix)
     }
 
-    async fn send<T>(&self, method: &str, request: impl Future<Output = Result<T, ApiError>>) -> Result<T, Problem> {
+    async fn send<T>(
+        &self,
+        kind: &Kind,
+        method: &str,
+        request: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, Problem> {
         let clock = self.access.ctx.clock.as_ref();
         let left = self.deadline.checked_sub(clock.mono()).ok_or_else(unavailable)?;
         let code = match timeout(clock, left, request).await.map_err(|_| unavailable())? {
@@ -121,22 +190,28 @@ impl<'a> Client<'a> {
 
         let namespace = self.destination.spec.namespace();
         let user = &self.user;
+        let Kind { name, verbs, .. } = kind;
+        let is_secret = *name == SECRETS.name;
         Err(match (method, code) {
             (_, 403) => problem(
                 "Forbidden",
-                format!("{user} may not list, create, patch or delete Secrets in namespace {namespace}; allow that"),
+                format!("{user} may not {verbs} {name} in namespace {namespace}; allow that"),
+            ),
+            ("POST", 404) if !is_secret => problem(
+                "NotInstalled",
+                format!("namespace {namespace} cannot have {name}; install Argo CD there"),
             ),
             ("POST", 404) => problem(
                 "NamespaceNotFound",
                 format!("namespace {namespace} does not exist; install Argo CD there, or set spec.argoCD.namespace"),
             ),
-            ("POST", 409) => problem(
+            ("POST", 409) if is_secret => problem(
                 "SecretConflict",
                 "a Secret with its name exists, and does not belong to this project; delete that Secret",
             ),
             _ => problem(
                 "RequestFailed",
-                format!("{method} of Secrets in namespace {namespace} failed with HTTP {code}; check that cluster"),
+                format!("{method} of {name} in namespace {namespace} failed with HTTP {code}; check that cluster"),
             ),
         })
     }

@@ -13,7 +13,10 @@ use crate::access::{Access, ENABLE_AGAIN};
 use crate::cache::{ArgoCdCache, Tenant};
 use crate::deps::ArgoCd;
 use crate::error::{Problem, problem, split, undecodable};
+use crate::login::{self, Lead, Leads};
+use crate::members;
 use crate::registration::Destination;
+use crate::settings::Settings;
 use crate::sync::{Desired, DestinationSync};
 
 /// Interval between the passes of a project whose condition is false.
@@ -31,6 +34,7 @@ pub struct SyncProject {
     desired: Option<Result<Desired, Problem>>,
     /// Former destinations, each with true if its cluster still exists.
     former: Vec<(Destination, bool)>,
+    leads: Leads,
 }
 
 /// Returns the UID of the cluster in which Argo CD runs, and the tenant cluster if it is one.
@@ -50,23 +54,44 @@ fn is_unreadable(cache: &ArgoCdCache, project: &str, spec: &ArgoCdSpec) -> bool 
     }
 }
 
-fn desired(cache: &ArgoCdCache, project: &Project, spec: ArgoCdSpec) -> Result<Desired, Problem> {
+/// Returns the leads of the logins of all projects.
+fn leads(cache: &ArgoCdCache) -> Leads {
+    let mut leads = Leads::new();
+    for project in cache.projects.objects() {
+        let spec = &project.spec.argo_cd;
+        let is_active = spec.enabled && project.metadata.deletion_timestamp.is_none();
+        if let Some(sso) = spec.enabled_sso().filter(|_| is_active)
+            && let Some((cluster_uid, _)) = locate(cache, project.name(), spec)
+        {
+            let lead = Lead {
+                project: project.name().to_owned(),
+                url: sso.url(),
+            };
+            leads
+                .entry(login::client_id(cluster_uid, spec.namespace()))
+                .or_insert(lead);
+        }
+    }
+    leads
+}
+
+fn desired(cache: &ArgoCdCache, project: &Project, spec: &ArgoCdSpec) -> Result<Desired, Problem> {
     let name = &project.metadata.name;
     let message = format!("it is not recorded who enabled the integration; {ENABLE_AGAIN}");
     let status = project.status.argo_cd.as_ref();
     let status = status.ok_or_else(|| problem("Forbidden", message))?;
 
-    if is_unreadable(cache, name, &spec) {
+    if is_unreadable(cache, name, spec) {
         return Err(undecodable("the cluster that spec.argoCD names"));
     }
     let message = "the cluster that spec.argoCD names does not exist; create it, or correct the name";
-    let (uid, tenant) = locate(cache, name, &spec).ok_or_else(|| problem("DestinationNotFound", message))?;
+    let (uid, tenant) = locate(cache, name, spec).ok_or_else(|| problem("DestinationNotFound", message))?;
 
     Ok(Desired {
         destination: Destination {
             project: name.clone(),
             project_uid: project.metadata.uid.clone(),
-            spec,
+            spec: spec.location(),
             cluster_uid: uid.to_owned(),
         },
         enabled_by: status.enabled_by.clone(),
@@ -74,6 +99,11 @@ fn desired(cache: &ArgoCdCache, project: &Project, spec: ArgoCdSpec) -> Result<D
         readers: tenant.map(|tenant| tenant.subjects.clone()).unwrap_or_default(),
         tenants: cache.imported(name),
         unreadable: cache.unreadable(name),
+        settings: Settings {
+            sso: spec.enabled_sso().cloned(),
+            app_project: spec.enabled_project().cloned(),
+            members: members::with_owner(&project.spec),
+        },
     })
 }
 
@@ -87,7 +117,7 @@ fn plan(cache: &ArgoCdCache, name: &str, now: Timestamp) -> Plan<SyncProject> {
     let spec = project.and_then(|project| project.object.spec.argo_cd.if_enabled());
     let desired = project
         .zip(spec)
-        .map(|(project, spec)| desired(cache, &project.object, spec.clone()));
+        .map(|(project, spec)| desired(cache, &project.object, spec));
 
     let current = match &desired {
         Some(Ok(desired)) => Some(desired.destination.id()),
@@ -104,7 +134,7 @@ fn plan(cache: &ArgoCdCache, name: &str, now: Timestamp) -> Plan<SyncProject> {
         let exists = cluster.is_some_and(|(uid, _)| uid == destination.cluster_uid);
         let is_unreadable = is_unreadable(cache, name, &destination.spec);
         // A destination that the project still names does not become a former one because it cannot be decoded.
-        if !is_unreadable || spec != Some(&destination.spec) {
+        if !is_unreadable || spec.is_none_or(|spec| spec.location() != destination.spec) {
             former.push((destination.clone(), exists || is_unreadable));
         }
     }
@@ -119,6 +149,7 @@ fn plan(cache: &ArgoCdCache, name: &str, now: Timestamp) -> Plan<SyncProject> {
         project: project.cloned(),
         desired,
         former,
+        leads: leads(cache),
     };
     let is_failing = condition.is_some_and(|condition| !condition.is_true());
     Plan::one("the state of the integration changed", step).with_requeue(is_failing.then(|| now.plus(RETRY_INTERVAL)))
@@ -161,7 +192,7 @@ impl Reconciler for ArgoCd {
 
         let mut retired = Vec::new();
         for (destination, exists) in &step.former {
-            let mut pass = DestinationSync::start(access, destination).await?;
+            let mut pass = DestinationSync::start(access, destination, &step.leads).await?;
             pass.retire().await?;
             let leave_secrets = !exists || retired.len() >= MAX_FORMER_DESTINATIONS;
             retired.push((pass, leave_secrets));
@@ -169,7 +200,7 @@ impl Reconciler for ArgoCd {
 
         let mut result = match &step.desired {
             Some(Ok(desired)) => {
-                let pass = DestinationSync::start(access, &desired.destination).await?;
+                let pass = DestinationSync::start(access, &desired.destination, &step.leads).await?;
                 Some(split(pass.register(desired).await)?)
             }
             Some(Err(problem)) => Some(Err(problem.clone())),
@@ -178,7 +209,8 @@ impl Reconciler for ArgoCd {
 
         for (pass, leave_secrets) in retired {
             if let Err(cause) = split(pass.remove(leave_secrets).await)? {
-                let message = format!("Secrets with revoked keys remain at a former destination: {cause}");
+                let message =
+                    format!("Secrets with revoked keys, or settings, remain at a former destination: {cause}");
                 match &mut result {
                     Some(Ok(summary)) => *summary = format!("{summary}; {message}"),
                     Some(Err(_)) => {}
@@ -222,7 +254,7 @@ async fn report(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::kinds::{ARGOCD_REGISTRATIONS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+    use hanse_api::kinds::{ARGOCD_REGISTRATIONS, CLUSTERS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
     use hanse_controller::{Cache, Delta};
     use serde_json::{Value, json};
 
@@ -254,5 +286,33 @@ mod tests {
         assert!(put(PROJECTS, "", "a", json!(1)).is_none());
         let disabled = put(PROJECTS, "", "a", json!({})).unwrap();
         assert_eq!(disabled.former, [(desired.destination, true)]);
+    }
+
+    #[test]
+    fn projects_share_the_login_of_a_destination_until_the_last_one_leaves() {
+        let mut cache = ArgoCdCache::default();
+        cache.apply(&Delta::put(
+            CLUSTERS,
+            ObjectRef::cluster_scoped("eu"),
+            json!({}).to_string(),
+            1,
+        ));
+        let mut set = |name: &str, enabled: bool| {
+            let sso = json!({ "enabled": enabled, "host": "argocd.example.com" });
+            let spec = json!({ "argoCD": { "enabled": true, "cluster": "eu", "sso": sso } });
+            let project = json!({ "metadata": { "name": name }, "spec": spec });
+            cache.apply(&Delta::put(
+                PROJECTS,
+                ObjectRef::cluster_scoped(name),
+                project.to_string(),
+                1,
+            ));
+            Vec::from_iter(leads(&cache).into_values().map(|lead| lead.project))
+        };
+
+        assert_eq!(set("b", true), ["b"]);
+        assert_eq!(set("a", true), ["a"]);
+        assert_eq!(set("a", false), ["b"]);
+        assert!(set("b", false).is_empty());
     }
 }

@@ -19,6 +19,7 @@ pub(crate) type Registration = Object<RegistrationSpec, ()>;
 pub(crate) struct Destination {
     pub(crate) project: String,
     pub(crate) project_uid: String,
+    /// The [`ArgoCdSpec::location`].
     pub(crate) spec: ArgoCdSpec,
     /// UID of the tenant cluster or connected cluster in which Argo CD runs.
     pub(crate) cluster_uid: String,
@@ -28,6 +29,11 @@ impl Destination {
     pub(crate) fn id(&self) -> String {
         let parts = [self.project_uid.as_str(), &self.cluster_uid, self.spec.namespace()];
         sha256_hex(parts.join("/").as_bytes()).chars().take(32).collect()
+    }
+
+    /// Returns the name of the OIDC client of this Argo CD.
+    pub(crate) fn client_id(&self) -> String {
+        crate::login::client_id(&self.cluster_uid, self.spec.namespace())
     }
 }
 
@@ -41,6 +47,10 @@ pub(crate) struct RegistrationSpec {
     pub(crate) url: String,
     /// The access key of each tenant cluster, by the tenant cluster's name.
     pub(crate) keys: BTreeMap<String, KeyReference>,
+    /// True from before the login is first written until it has been removed.
+    pub(crate) has_login: bool,
+    /// The same for the AppProject.
+    pub(crate) has_app_project: bool,
     /// Time since which the project no longer names the destination.
     pub(crate) retired: Option<Timestamp>,
 }

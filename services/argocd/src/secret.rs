@@ -49,6 +49,15 @@ pub(crate) fn name(project: &str, tenant: &str) -> String {
     format!("hanse.{project}.{tenant}")
 }
 
+/// Returns the URL by which Argo CD reaches and identifies `tenant`.
+pub(crate) fn server(registration: &RegistrationSpec, tenant: &str) -> String {
+    let project = &registration.destination.project;
+    format!(
+        "{}/kubernetes/project/{project}/virtualcluster/{tenant}",
+        registration.url
+    )
+}
+
 /// Returns the Secret of `tenant`.
 pub(crate) fn render(registration: &RegistrationSpec, tenant: &str, token: &str, ca_pem: Option<&str>) -> Secret {
     let project = &registration.destination.project;
@@ -63,12 +72,10 @@ pub(crate) fn render(registration: &RegistrationSpec, tenant: &str, token: &str,
         Some(ca_pem) => json!({ "insecure": false, "caData": STANDARD.encode(ca_pem) }),
         None => json!({ "insecure": false }),
     };
-    let url = &registration.url;
-    let server = format!("{url}/kubernetes/project/{project}/virtualcluster/{tenant}");
     let config = json!({ "bearerToken": token, "tlsClientConfig": tls }).to_string();
     let data = [
         ("name", format!("{project}.{tenant}")),
-        ("server", server),
+        ("server", server(registration, tenant)),
         ("config", config),
     ];
 

@@ -5,20 +5,24 @@ use std::time::Duration;
 
 use hanse_api::Timestamp;
 use hanse_api::access::access_key::access_key;
-use hanse_api::access::{AccessKey, AccessKeySpec, Grantor, KeyReference, Subject};
-use hanse_api::kinds::{ACCESS_KEYS, ARGOCD_REGISTRATIONS};
+use hanse_api::access::{AccessKey, AccessKeySpec, Grantor, KeyReference, OidcClient, Subject};
+use hanse_api::kinds::{ACCESS_KEYS, ARGOCD_REGISTRATIONS, OIDC_CLIENTS};
 use hanse_api::tenants::sleep::annotations::IGNORE_ACTIVITY;
 use hanse_controller::{StepError, StepOutcome, key_of};
 use hanse_crypto::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op, Stored};
 
 use crate::access::Access;
+use crate::app_project;
 use crate::cache::Tenants;
 use crate::client::{Client, unavailable};
 use crate::error::{Problem, SyncError, problem, split, undecodable};
 use crate::keys::{self, Rotation};
+use crate::login::{self, Lead, Leads};
+use crate::members::{self, Subjects};
 use crate::registration::{Destination, Registration, RegistrationSpec};
 use crate::secret::{self, Secret};
+use crate::settings::{Settings, SettingsWriter};
 
 /// Maximum number of registered tenant clusters of one project.
 const MAX_TENANTS: usize = 500;
@@ -38,6 +42,7 @@ pub(crate) struct Desired {
     pub(crate) tenants: Tenants,
     /// The tenant clusters that cannot be decoded.
     pub(crate) unreadable: BTreeSet<String>,
+    pub(crate) settings: Settings,
 }
 
 /// The keys that should exist, by the name of their tenant cluster.
@@ -47,7 +52,9 @@ type WantedKeys = BTreeMap<String, AccessKeySpec>;
 pub(crate) struct DestinationSync<'a> {
     access: Access<'a>,
     record: Registration,
-    /// `None` until the first key is issued.
+    /// The lead of the login at this destination, if any project enables it.
+    lead: Option<Lead>,
+    /// `None` until the first key is issued, or the first setting is written.
     revision: Option<i64>,
     /// The tenant clusters that are not registered.
     failures: BTreeMap<String, Problem>,
@@ -56,7 +63,7 @@ pub(crate) struct DestinationSync<'a> {
 }
 
 impl<'a> DestinationSync<'a> {
-    pub(crate) async fn start(access: Access<'a>, destination: &Destination) -> Result<Self, StepError> {
+    pub(crate) async fn start(access: Access<'a>, destination: &Destination, leads: &Leads) -> Result<Self, StepError> {
         let ctx = access.ctx;
         let id = destination.id();
         let stored = ctx.objects.api_of(&ARGOCD_REGISTRATIONS).local().get_opt(&id).await?;
@@ -70,6 +77,7 @@ impl<'a> DestinationSync<'a> {
         let new = Registration::new(&ARGOCD_REGISTRATIONS, "", id, spec);
         Ok(Self {
             record: record.unwrap_or_else(|| new.created(ctx.rng.uuid(), ctx.clock.wall())),
+            lead: leads.get(&destination.client_id()).cloned(),
             access,
             revision,
             failures: BTreeMap::new(),
@@ -93,6 +101,7 @@ impl<'a> DestinationSync<'a> {
             Err(_) => WantedKeys::new(),
         };
         self.revoke_except(&wanted).await?;
+        self.revoke_login().await?;
 
         let written = if desired.is_ready {
             split(self.write_secrets(&wanted, &desired.tenants).await)?
@@ -100,6 +109,7 @@ impl<'a> DestinationSync<'a> {
             Err(unavailable())
         };
         allowed.and(written)?;
+        Box::pin(self.write_settings(&desired.settings)).await?;
 
         let total = desired.tenants.len() + self.untouched.len();
         let summary = format!(
@@ -112,9 +122,10 @@ impl<'a> DestinationSync<'a> {
         }
     }
 
-    /// Revokes all keys of a former destination.
+    /// Revokes all keys of a former destination, and its login.
     pub(crate) async fn retire(&mut self) -> Result<(), StepError> {
         self.revoke_except(&WantedKeys::new()).await?;
+        self.revoke_login().await?;
         if self.revision.is_some() && self.record.spec.retired.is_none() {
             self.record.spec.retired = Some(self.access.ctx.clock.wall());
             self.commit(None).await?;
@@ -122,13 +133,16 @@ impl<'a> DestinationSync<'a> {
         Ok(())
     }
 
-    /// Removes the Secrets of a retired destination, unless they are to be left behind, and then its record.
+    /// Removes the Secrets and settings of a retired destination, unless they are to be left behind, and its record.
     pub(crate) async fn remove(mut self, leave_secrets: bool) -> Result<(), SyncError> {
-        let (ctx, Some((expected, retired))) = (self.access.ctx, self.revision.zip(self.record.spec.retired)) else {
+        let ctx = self.access.ctx;
+        let Some((mut expected, retired)) = self.revision.zip(self.record.spec.retired) else {
             return Ok(());
         };
         if !leave_secrets && ctx.clock.wall().since(retired) < REMOVAL_TIMEOUT {
             self.write_secrets(&WantedKeys::new(), &Tenants::new()).await?;
+            Box::pin(self.write_settings(&Settings::default())).await?;
+            expected = self.revision.unwrap_or(expected);
         }
         let key = ObjectKey::new(&ARGOCD_REGISTRATIONS, "", &self.record.metadata.name);
         ctx.commit(vec![Op::Delete { key, expected }]).await?;
@@ -270,6 +284,142 @@ impl<'a> DestinationSync<'a> {
             client.write(rendered, listed, false).await?;
         }
         Ok(())
+    }
+
+    /// Deletes the OIDC client once no project uses it. That ends all logins to this Argo CD.
+    async fn revoke_login(&mut self) -> Result<(), StepError> {
+        if self.lead.is_some() {
+            return Ok(());
+        }
+        match self.stored_client().await? {
+            Some(client) => self.commit(Some(client.delete())).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn stored_client(&self) -> Result<Option<Stored<OidcClient>>, StepError> {
+        let id = self.record.spec.destination.client_id();
+        Ok(self.access.ctx.objects.api::<OidcClient>().local().get_opt(&id).await?)
+    }
+
+    /// Creates or repairs the OIDC client of the Argo CD at `url`.
+    async fn write_client(&mut self, url: &str) -> Result<(), StepError> {
+        let ctx = self.access.ctx;
+        let id = self.record.spec.destination.client_id();
+        let spec = login::client(&id, url);
+
+        let operation = match self.stored_client().await? {
+            Some(stored) if stored.spec == spec => return Ok(()),
+            Some(stored) => {
+                let mut client = stored.object;
+                client.spec = spec;
+                client.metadata.generation += 1;
+                Op::put(key_of(&client), &client, Some(stored.revision))?
+            }
+            None => {
+                let client = OidcClient::new(&OIDC_CLIENTS, "", id, spec).created(ctx.rng.uuid(), ctx.clock.wall());
+                Op::put(key_of(&client), &client, None)?
+            }
+        };
+        self.commit(Some(operation)).await
+    }
+
+    /// Brings the login and the AppProject to `settings`. A project that never had them causes no request.
+    async fn write_settings(&mut self, settings: &Settings) -> Result<(), SyncError> {
+        let spec = &self.record.spec;
+        let has_login = spec.has_login || settings.sso.is_some();
+        let has_app_project = spec.has_app_project || settings.app_project.is_some();
+        if !has_login && !has_app_project {
+            return Ok(());
+        }
+        self.record_settings(has_login, has_app_project).await?;
+
+        let members = match settings.sso {
+            Some(_) => Some(members::resolve(&self.access.ctx.objects, &settings.members).await?),
+            None => None,
+        };
+        let client = Client::new(self.access, &self.record.spec).await?;
+
+        // A failure of one part does not hold up the other.
+        let mut outcome = Ok(());
+        if has_app_project {
+            outcome = self.write_app_project(&client, settings, members.as_ref()).await;
+        }
+        if has_login {
+            outcome = outcome.and(split(self.write_login(&client, settings, members.as_ref()).await)?);
+        }
+        outcome?;
+
+        Ok(self
+            .record_settings(settings.sso.is_some(), settings.app_project.is_some())
+            .await?)
+    }
+
+    async fn write_app_project(
+        &self,
+        client: &Client<'_>,
+        settings: &Settings,
+        members: Option<&Subjects>,
+    ) -> Result<(), Problem> {
+        let registration = &self.record.spec;
+        let writer = SettingsWriter { client, registration };
+        match &settings.app_project {
+            Some(wanted) => {
+                writer
+                    .write_app_project(app_project::render(registration, wanted, members))
+                    .await
+            }
+            None => writer.remove_app_project().await,
+        }
+    }
+
+    async fn write_login(
+        &mut self,
+        client: &Client<'_>,
+        settings: &Settings,
+        members: Option<&Subjects>,
+    ) -> Result<(), SyncError> {
+        let registration = self.record.spec.clone();
+        let writer = SettingsWriter {
+            client,
+            registration: &registration,
+        };
+        let (Some(sso), Some(members), Some(lead)) = (&settings.sso, members, self.lead.clone()) else {
+            writer.write_policy("").await?;
+            if self.lead.is_none() {
+                writer.remove_login().await?;
+            }
+            return Ok(());
+        };
+
+        // The policy comes first, so that a former member loses their roles even if the login is in conflict.
+        writer
+            .write_policy(&login::policy(sso, settings.app_project.is_some(), members))
+            .await?;
+        if lead.url != sso.url() {
+            let message = format!(
+                "another project gives this Argo CD the address {}; use the same sso.host",
+                lead.url
+            );
+            return Err(problem("LoginConflict", message).into());
+        }
+
+        let ca_pem = self.access.deps.ca_for(&registration.url);
+        let is_lead = lead.project == registration.destination.project;
+        writer.write_login(&lead.url, ca_pem, is_lead).await?;
+        Ok(self.write_client(&lead.url).await?)
+    }
+
+    /// Records which settings the destination may have.
+    async fn record_settings(&mut self, has_login: bool, has_app_project: bool) -> Result<(), StepError> {
+        let spec = &mut self.record.spec;
+        if spec.has_login == has_login && spec.has_app_project == has_app_project {
+            return Ok(());
+        }
+
+        spec.has_login = has_login;
+        spec.has_app_project = has_app_project;
+        self.commit(None).await
     }
 
     fn render(&self, tenant: &str, token: &str) -> Secret {

@@ -33,6 +33,7 @@ fn keys_reach_only_those_who_may_have_them() -> Result<()> {
     let platform = Installation::up_with_regions(&["eu"])?;
     apply_example(&platform)?;
     check_fields(&platform)?;
+    check_settings(&platform)?;
     check_replacement(&platform)?;
     check_limits(&platform)?;
     check_members(&platform)?;
@@ -50,12 +51,62 @@ fn check_fields(platform: &Installation) -> Result<()> {
     let forged = json!({ "status": { "argoCD": { "enabledBy": { "user": "priya" } } } });
     let forge = format!("kubectl patch project/shop --subresource status --type merge -p '{forged}'");
     ensure_fails(platform.run(&forge), "the server sets it")?;
-    let on = json!({ "enabled": true });
-    let unsupported = json!({ "requirePreset": on, "argoCD": { "sso": on, "project": on } });
-    let status = platform.run(&(patch("project/shop", &unsupported) + " --dry-run=server -o jsonpath={.status}"))?;
-    for field in ["spec.requirePreset", "spec.argoCD.sso", "spec.argoCD.project"] {
-        ensure!(status.contains(field), "{status}");
-    }
+    let without_host = json!({ "sso": { "enabled": true } });
+    ensure_fails(platform.run(&configure(&without_host)), "spec.argoCD.sso.host")?;
+    Ok(())
+}
+
+/// The kind AppProject, without a schema.
+const APP_PROJECT_KIND: &str = "
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: appprojects.argoproj.io
+spec:
+  group: argoproj.io
+  scope: Namespaced
+  names: {kind: AppProject, plural: appprojects}
+  versions:
+    - name: v1alpha1
+      served: true
+      storage: true
+      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
+";
+
+fn check_settings(platform: &Installation) -> Result<()> {
+    let sso = json!({ "enabled": true, "host": "argocd.example.com", "assignedRoles": ["role:readonly"] });
+    platform.run(&configure(&json!({ "sso": sso, "project": { "enabled": true } })))?;
+    wait_for_reason(platform, "NotInstalled")?;
+
+    platform.write("kind.yaml", APP_PROJECT_KIND)?;
+    platform.run(&format!(
+        "{ARGOCD} apply -f kind.yaml
+         {ARGOCD} create configmap argocd-rbac-cm --from-literal=policy.csv=own
+         {ARGOCD} create configmap argocd-cm --from-literal=dex.config=other"
+    ))?;
+    wait_for_reason(platform, "LoginConflict")?;
+
+    let without_dex = json!({ "data": { "dex.config": null } });
+    platform.run(&format!(
+        "{ARGOCD} patch configmap argocd-cm --type merge -p '{without_dex}'"
+    ))?;
+    wait_for_reason(platform, "Synced")?;
+
+    let state = format!("{ARGOCD} get configmaps,appprojects -o json; kubectl get oidcclients -o json");
+    let written = [
+        "enablePKCEAuthentication",
+        "g, loft:team:web, role:readonly",
+        "/kubernetes/project/shop/virtualcluster/*",
+        "https://argocd.example.com/auth/callback",
+    ];
+    let enabled = platform.run(&state)?;
+    ensure!(written.iter().all(|text| enabled.contains(text)), "{enabled}");
+
+    platform.run(&configure(&json!({ "sso": null, "project": null })))?;
+    wait_for_reason(platform, "Synced")?;
+    let disabled = platform.run(&state)?;
+    ensure!(!written.iter().any(|text| disabled.contains(text)), "{disabled}");
+    ensure!(disabled.contains("policy.csv"), "{disabled}");
     Ok(())
 }
 

@@ -108,14 +108,18 @@ async fn patch_is_validated_only_for_the_fields_it_adds() {
 async fn ignored_fields_produce_a_warning() {
     let fixture = Fixture::start().await;
     let admin = fixture.admin();
-    let argo = json!({ "sso": { "enabled": true } });
-    let limited = json!({ "metadata": { "name": "limited" }, "spec": { "argoCD": argo, "requireTemplate": { "disabled": true } } });
+    let preset = json!({ "enabled": true });
+    let limited = json!({ "metadata": { "name": "limited" }, "spec": { "requirePreset": preset, "requireTemplate": { "disabled": true } } });
     let strict = "?fieldValidation=Strict";
     let created = admin.post(&format!("{API}/projects{strict}"), &limited).await;
-    assert_eq!(created.ok()["spec"]["argoCD"], argo, "the field must be preserved");
+    assert_eq!(
+        created.ok()["spec"]["requirePreset"],
+        preset,
+        "the field must be preserved"
+    );
     assert_eq!(
         warnings(&created),
-        ["299 - \"spec.argoCD.sso has no effect: Argo CD is not configured for login; create an OIDCClient for it\""]
+        ["299 - \"spec.requirePreset has no effect: there are no presets; use requireTemplate\""]
     );
     let path = format!("{API}/projects/limited{strict}");
     let renamed = admin.merge(&path, &json!({ "spec": { "displayName": "x" } })).await;

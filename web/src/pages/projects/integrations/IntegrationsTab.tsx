@@ -43,7 +43,7 @@ export function IntegrationsTab({ project }: { project: Project }) {
 }
 
 function ArgoCd({ project: { metadata, spec, status } }: { project: Project }) {
-  const { cluster, virtualClusterInstance: tenant, namespace } = spec?.argoCD ?? {};
+  const { cluster, virtualClusterInstance: tenant, namespace, sso, project } = spec?.argoCD ?? {};
   const labelled = useList(TENANTS, {
     namespace: projectNamespace(metadata.name),
     query: { labelSelector: IMPORT_LABEL },
@@ -77,6 +77,8 @@ function ArgoCd({ project: { metadata, spec, status } }: { project: Project }) {
           facts={[
             ['Runs in', tenant ? `Tenant cluster ${tenant}` : `Connected cluster ${cluster}`],
             ['Namespace', String(namespace || 'argocd')],
+            ['Login through Hanse', sso?.enabled ? sso.host : 'Off'],
+            ['AppProject', project?.enabled ? metadata.name : 'Off'],
             ['Enabled by', <Owner key="owner" owner={status?.argoCD?.enabledBy} />],
             [
               'Labelled tenant clusters',

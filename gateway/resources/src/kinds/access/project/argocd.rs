@@ -2,7 +2,7 @@
 
 use crate::admission::{AuthzContext, Change, is_stand_in};
 use hanse_api::access::{Project, Target};
-use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{OIDC_CLIENTS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::services::argocd::ArgoCdStatus;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
@@ -24,6 +24,11 @@ pub(super) async fn admit_project(authz: AuthzContext<'_>, old: Option<&Project>
     // may write the project has all of its tenant clusters in scope.
     if let target @ Target::Cluster { .. } = spec.target(new.name()) {
         authz.require_use(&target).await?;
+    }
+
+    // The address in the settings will receive the ID tokens of users.
+    if spec.enabled_sso().is_some() {
+        authz.require("create", &OIDC_CLIENTS, None, "", None).await?;
     }
 
     // The integration acts as this subject, so a team's key must not lend it the rights of the key's creator.

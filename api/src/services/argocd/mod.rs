@@ -1,5 +1,9 @@
 //! The fields of a project that register its tenant clusters with Argo CD (docs/guides/gitops.md).
 
+mod settings;
+
+pub use settings::{ArgoProject, ArgoProjectMetadata, ArgoRole, ArgoRule, ArgoSso};
+
 use crate::access::{Grantor, Target};
 use crate::name;
 use crate::status::Cause;
@@ -15,7 +19,7 @@ pub const CONDITION_SYNCED: &str = "ArgoCDSynced";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ArgoCdSpec {
-    /// If false, all keys are revoked and the cluster Secrets are removed.
+    /// If false, all keys are revoked, and the cluster Secrets, the login and the AppProject are removed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub enabled: bool,
     /// Connected cluster in which Argo CD runs. Set either this or `virtualClusterInstance`.
@@ -27,6 +31,12 @@ pub struct ArgoCdSpec {
     /// Namespace in which Argo CD runs. The default is `argocd`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub namespace: String,
+    /// Login to Argo CD through Hanse. Enabling it also requires `create` on `oidcclients`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sso: Option<Box<ArgoSso>>,
+    /// An AppProject that can deploy only to the project's tenant clusters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub project: Option<Box<ArgoProject>>,
 }
 
 /// What the server records when `spec.argoCD` changes.
@@ -41,6 +51,26 @@ impl ArgoCdSpec {
     /// Returns the settings if the integration is enabled.
     pub fn if_enabled(&self) -> Option<&Self> {
         self.enabled.then_some(self)
+    }
+
+    /// Returns the settings of the login if it is enabled.
+    pub fn enabled_sso(&self) -> Option<&ArgoSso> {
+        self.sso.as_deref().filter(|sso| sso.enabled)
+    }
+
+    /// Returns the settings of the AppProject if it is enabled.
+    pub fn enabled_project(&self) -> Option<&ArgoProject> {
+        self.project.as_deref().filter(|project| project.enabled)
+    }
+
+    /// Returns only the fields that say where Argo CD runs.
+    #[must_use]
+    pub fn location(&self) -> Self {
+        Self {
+            sso: None,
+            project: None,
+            ..self.clone()
+        }
     }
 
     /// Returns the namespace of the cluster Secrets.
@@ -86,6 +116,9 @@ impl ArgoCdSpec {
                 errors.push(Cause::invalid(format!("spec.argoCD.{field}"), message));
             }
         }
+
+        errors.extend(self.enabled_sso().map(ArgoSso::validate).unwrap_or_default());
+        errors.extend(self.enabled_project().map(ArgoProject::validate).unwrap_or_default());
         errors
     }
 }
