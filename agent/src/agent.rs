@@ -1,5 +1,6 @@
 //! Agent startup: wires the components together and spawns the background tasks.
 
+use crate::adoption::Planner;
 use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::executor::{AppliedIntent, Executor, IntentInbox};
@@ -144,6 +145,7 @@ pub struct Agent {
     state: StateFiles,
     applied: AppliedIntent,
     metrics_registry: Registry,
+    adoptions: Planner,
     requests: RequestMetrics,
     // Held for the lifetime of the agent.
     _lock: File,
@@ -169,6 +171,15 @@ impl AgentEvents for Agent {
                 Err(status) => Err(status),
             };
             read.unwrap_or_else(|status| status_response(&status))
+        } else if let Target::AdoptionPlan { namespace } = &head.target {
+            let planned = match self.proxy.authenticate(&head) {
+                Ok(_server) => self.adoptions.plan(&self.host, namespace).await,
+                Err(status) => Err(status),
+            };
+            match planned {
+                Ok(plan) => http::Response::new(full_body(serde_json::json!(plan).to_string())),
+                Err(status) => status_response(&status),
+            }
         } else if head.target == Target::GpuSamples {
             match self.proxy.authenticate(&head) {
                 Ok(_) => http::Response::new(full_body(serde_json::json!(self.host.gpu_samples.all()).to_string())),
@@ -509,6 +520,7 @@ impl Agent {
             servers,
             state,
             applied,
+            adoptions: Planner::new(&config.cluster),
             requests: RequestMetrics::new(&metrics_registry),
             metrics_registry,
             _lock: lock,

@@ -8,6 +8,7 @@
 //! - [`runtimes`]: the ways to run a control plane, each with its own planner.
 //! - [`helm`]: the client for the `helm` program, and chart downloads; [`apps`]: installs apps with it.
 //! - [`external`]: access to vClusters that were installed by other means.
+//! - `adoption`: takes over an existing namespace or vCluster, and gives it back.
 //! - [`tenant`]: the files, probes and reconcilers of one tenant.
 //! - [`process`], [`tools`]: child processes that outlive the agent, their ports and their binaries.
 //! - [`isolation`]: the user, cgroup and directories that separate a tenant from the host and from other tenants.
@@ -21,6 +22,7 @@
 //! Two parts are crates of their own. [`hanse_tenant_nodes`] manages the private nodes of a tenant cluster, and
 //! [`hanse_applier`] applies, repairs and prunes the objects that the agent keeps in a tenant cluster or a space.
 
+mod adoption;
 mod agent;
 pub mod apps;
 pub mod config;

@@ -67,6 +67,7 @@ pub(crate) const fn target_label(target: &Target) -> &'static str {
         Target::Cluster => "cluster",
         Target::Logs { .. } => "logs",
         Target::GpuSamples => "gpus",
+        Target::AdoptionPlan { .. } => "adoption",
         Target::Tenant { .. } | Target::TenantWithToken { .. } => "tenant",
     }
 }

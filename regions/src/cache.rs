@@ -24,9 +24,9 @@ use hanse_api::kinds::{
     VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::adoption::has_own_keys;
 use hanse_api::tenants::availability::{AvailabilityRecord, IncidentLog};
 use hanse_api::tenants::config::{SharedConfig, TenantConfig};
-use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::host_name::TenantDomain;
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_api::tenants::version_catalog::{Catalog, KubernetesVersion};
@@ -331,7 +331,7 @@ impl ManagementCache {
 
     /// Returns the domain in which a tenant cluster has its host name, if it has one.
     pub fn domain_of(&self, object_ref: &ObjectRef) -> Option<&TenantDomain> {
-        let has_name = self.config(object_ref).host_name.is_some() && !is_external(self.tenants.object(object_ref)?);
+        let has_name = self.config(object_ref).host_name.is_some() && !has_own_keys(self.tenants.object(object_ref)?);
         self.tenant_domain.as_ref().filter(|_| has_name)
     }
 

@@ -6,7 +6,7 @@ use hanse_api::fleet::placement_status::{STANDBY_READY, STANDBY_STARTING, STANDB
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::addons::ADDONS_READY;
 use hanse_api::tenants::VciStatus;
-use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::adoption::has_own_keys;
 use hanse_api::tenants::virtual_cluster_instance::Phase;
 use hanse_api::{Conditions, Timestamp};
 use hanse_controller::{ControllerStats, Scope};
@@ -174,8 +174,8 @@ fn key_families(cache: &ManagementCache) -> Vec<MetricFamily> {
     let mut compromised = 0;
     let mut unencrypted = 0;
     for (key, _) in cache.stores.iter() {
-        // An external tenant cluster has its own CA.
-        let Some((tenant, store)) = cache.placed(key).filter(|(tenant, _)| !is_external(&tenant.object)) else {
+        // An external or adopted tenant cluster has its own CA.
+        let Some((tenant, store)) = cache.placed(key).filter(|(tenant, _)| !has_own_keys(&tenant.object)) else {
             continue;
         };
 

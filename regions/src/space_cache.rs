@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use hanse_api::access::Project;
-use hanse_api::fleet::intent::SpaceIntent;
+use hanse_api::fleet::intent::{Adoption, DeletionPolicy, SpaceIntent};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::SharedConfig;
-use hanse_api::tenants::space::{bundle, has_condition};
+use hanse_api::tenants::space::{INITIALIZED, bundle, has_condition};
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_controller::{Delta, Index, KindCache, ObjectRef};
 
@@ -32,6 +32,15 @@ pub struct SpaceCache {
 /// Returns the connected cluster on which a space has been placed.
 pub(crate) fn host(space: &VirtualClusterInstance) -> Option<&str> {
     has_condition(space, SCHEDULED).then_some(&space.spec.cluster_ref.cluster)
+}
+
+/// Returns the adoption of `space` for its agent. One that has not completed is undone, whatever its policy.
+fn adoption(space: &VirtualClusterInstance) -> Option<Box<Adoption>> {
+    let mut adoption = space.spec.adoption.clone()?;
+    if !has_condition(space, INITIALIZED) {
+        adoption.deletion_policy = DeletionPolicy::Release;
+    }
+    Some(adoption)
 }
 
 impl SpaceCache {
@@ -102,6 +111,7 @@ impl SpaceCache {
             space: meta.uid.clone(),
             project: project_name.unwrap_or_default().to_owned(),
             namespace: space.spec.cluster_ref.namespace.clone(),
+            adoption: adoption(space),
             labels: definition(space).metadata.labels.clone(),
             annotations: definition(space).metadata.annotations.clone(),
             quota,

@@ -41,8 +41,15 @@ pub enum Target {
     },
     /// The latest GPU samples of all tenant clusters of the agent. No request of a user has this target.
     GpuSamples,
+    /// What the adoption of a namespace of the connected cluster would do.
+    AdoptionPlan {
+        /// Name of the namespace.
+        namespace: String,
+    },
 }
 
+/// Prefix of the namespace in a [`Target::AdoptionPlan`].
+const ADOPTION_PREFIX: &str = "adoption/";
 /// Wire form of [`Target::GpuSamples`].
 const GPU_SAMPLES: &str = "gpus/";
 /// Prefix of the tenant ID in a logs target. IDs contain no slash.
@@ -59,12 +66,17 @@ impl Target {
             Self::TenantWithToken { id } => format!("{TOKEN_PREFIX}{id}"),
             Self::Logs { id } => format!("{LOGS_PREFIX}{id}"),
             Self::GpuSamples => GPU_SAMPLES.to_owned(),
+            Self::AdoptionPlan { namespace } => format!("{ADOPTION_PREFIX}{namespace}"),
         }
     }
 
     pub(crate) fn from_wire(text: String) -> Self {
         if let Some(id) = text.strip_prefix(TOKEN_PREFIX) {
             return Self::TenantWithToken { id: id.to_owned() };
+        }
+        if let Some(namespace) = text.strip_prefix(ADOPTION_PREFIX) {
+            let namespace = namespace.to_owned();
+            return Self::AdoptionPlan { namespace };
         }
         match text.strip_prefix(LOGS_PREFIX) {
             Some(id) => Self::Logs { id: id.to_owned() },
@@ -417,7 +429,7 @@ impl RequestHead {
             Target::Tenant { id } | Target::TenantWithToken { id } | Target::Logs { id } => {
                 holder_of(&self.project, id)
             }
-            Target::Cluster | Target::GpuSamples => holder_of(&self.project, ""),
+            Target::Cluster | Target::GpuSamples | Target::AdoptionPlan { .. } => holder_of(&self.project, ""),
         }
     }
 

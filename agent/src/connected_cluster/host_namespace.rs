@@ -1,19 +1,25 @@
 //! Namespaces that the agent creates in its connected cluster, for control planes and spaces.
 //!
-//! The request that creates a namespace also labels it with its owner. A namespace without those labels is never
-//! changed or deleted.
+//! The request that creates or adopts a namespace also labels it with its owner. A namespace without those labels is
+//! never changed or deleted.
 
 use hanse_k8s::{ApiClient, ApiError, Resource};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, ResourceExt};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 const LABEL_KIND: &str = "hanse.dev/owner-kind";
 const LABEL_UID: &str = "hanse.dev/owner-uid";
 pub(crate) const LABEL_CLUSTER: &str = "hanse.dev/owner-cluster";
 const LABEL_POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
+/// Prefix of the annotations that the agent sets.
+const OWN_PREFIX: &str = "hanse.dev/";
+/// Annotation of an adopted namespace with its own UID, so that a copy of the namespace has no owner.
+const ANNOTATION_ADOPTED: &str = "hanse.dev/adopted-uid";
+/// Annotation of an adopted namespace with the Pod Security Standard that it enforced before. It is empty for none.
+const ANNOTATION_EARLIER_POD_SECURITY: &str = "hanse.dev/pod-security-before-adoption";
 /// The Pod Security Standard that forbids host paths, host namespaces and privileged containers.
 const BASELINE: &str = "baseline";
 /// Maximum length of a label value.
@@ -67,10 +73,13 @@ impl Owner<'_> {
         ]
     }
 
-    /// Returns true if `namespace` was created for this owner.
+    /// Returns true if `namespace` was created for this owner, or adopted by it.
     pub fn owns(&self, namespace: &Namespace) -> bool {
+        let adopted = namespace.annotations().get(ANNOTATION_ADOPTED);
+        let is_copy = adopted.is_some_and(|uid| Some(uid) != namespace.metadata.uid.as_ref());
+
         let mut labels = self.labels().into_iter();
-        labels.all(|(key, value)| namespace.labels().get(key) == Some(&value))
+        !is_copy && labels.all(|(key, value)| namespace.labels().get(key) == Some(&value))
     }
 
     /// Returns the label selector of this owner's namespaces.
@@ -137,6 +146,37 @@ pub async fn apply_metadata(
     let body = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata });
     let path = Resource::core("namespaces", false).path("", &name);
     api.apply(&path, &body).await.map(drop)
+}
+
+/// Returns the labels that `namespace` gets when `owner` adopts it.
+pub(crate) fn adopted_labels(namespace: &Namespace, owner: Owner<'_>) -> BTreeMap<String, String> {
+    let mut labels = BTreeMap::from(owner.labels().map(|(key, value)| (key.to_owned(), value)));
+    if !enforces_pod_security(namespace) {
+        labels.insert(LABEL_POD_SECURITY.to_owned(), owner.kind.pod_security().to_owned());
+    }
+    labels
+}
+
+/// Returns the merge patch with which `owner` adopts `namespace`. It fails if that has changed since it was read.
+pub(crate) fn adoption_patch(namespace: &Namespace, owner: Owner<'_>) -> Value {
+    let earlier = namespace.labels().get(LABEL_POD_SECURITY).map_or("", String::as_str);
+    json!({"metadata": {
+        "uid": namespace.metadata.uid,
+        "resourceVersion": namespace.resource_version(),
+        "labels": adopted_labels(namespace, owner),
+        "annotations": {ANNOTATION_ADOPTED: namespace.metadata.uid, ANNOTATION_EARLIER_POD_SECURITY: earlier},
+    }})
+}
+
+/// Returns the merge patch that undoes [`adoption_patch`], and removes the annotations that the agent has added since.
+pub(crate) fn release_patch(namespace: &Namespace) -> Value {
+    let own = namespace.annotations().keys().filter(|key| key.starts_with(OWN_PREFIX));
+    let annotations: Map<String, Value> = own.map(|key| (key.clone(), Value::Null)).collect();
+
+    let earlier = namespace.annotations().get(ANNOTATION_EARLIER_POD_SECURITY);
+    let earlier = earlier.filter(|level| !level.is_empty());
+    let labels = json!({LABEL_KIND: null, LABEL_UID: null, LABEL_CLUSTER: null, LABEL_POD_SECURITY: earlier});
+    json!({"metadata": {"uid": namespace.metadata.uid, "labels": labels, "annotations": annotations}})
 }
 
 /// Returns the reasons that Kubernetes gives why a terminating namespace still exists. The text may be empty.

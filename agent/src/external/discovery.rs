@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Selects the Services of the vCluster chart, and none that a vCluster has copied to the host for its users.
-const SERVICE_SELECTOR: &str = "app=vcluster,!vcluster.loft.sh/managed-by";
+pub(crate) const SERVICE_SELECTOR: &str = "app=vcluster,!vcluster.loft.sh/managed-by";
 
 /// The vClusters that have a token, or the reason why they are not known.
 pub(super) type Inventory = Result<Vec<RegisteredVcluster>, &'static str>;

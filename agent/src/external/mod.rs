@@ -9,6 +9,9 @@ mod discovery;
 mod snapshots;
 mod worker;
 
+pub(crate) use discovery::SERVICE_SELECTOR;
+pub(crate) use worker::{credentials_secret, read_credentials};
+
 use crate::tenant::Host;
 use discovery::Inventory;
 use hanse_api::fleet::intent::TenantIntent;

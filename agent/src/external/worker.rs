@@ -44,7 +44,7 @@ pub(super) async fn run(
         snapshots::of(host.watch(&client, namespace), is_managed)
     });
     let mut secrets = client().flat_map(|client| {
-        let secret = Selection::of(Some(&release.namespace)).named(&credentials_secret(&release));
+        let secret = Selection::of(Some(&release.namespace)).named(&credentials_secret(&release.name));
         snapshots::of(host.watch(&client, secret), read_credentials)
     });
 
@@ -81,12 +81,12 @@ pub(super) async fn run(
 }
 
 /// Returns the name of the Secret in which a vCluster publishes its administrator's credentials.
-fn credentials_secret(release: &ExternalRelease) -> String {
-    format!("vc-{}", release.name)
+pub(crate) fn credentials_secret(release: &str) -> String {
+    format!("vc-{release}")
 }
 
 /// Reads the certificates, and not the kubeconfig beside them, which could name any server, file or command.
-fn read_credentials(secret: &Secret) -> Option<TenantPki> {
+pub(crate) fn read_credentials(secret: &Secret) -> Option<TenantPki> {
     let text = |key| snapshots::text(secret, key).map(str::to_owned);
     Some(TenantPki {
         ca: KeyPair {
@@ -129,7 +129,7 @@ fn locate(
         }
         (Some(false), None) => Err(waiting(&format!(
             "the vCluster has not written a client certificate to its Secret {}; check that it is running",
-            credentials_secret(release)
+            credentials_secret(&release.name)
         ))),
         (Some(false), Some(_)) => Ok(found.address),
     }

@@ -3,10 +3,11 @@
 //! A space sleeps under a ResourceQuota that allows no pods. Its workloads keep their replicas, so there is no state to
 //! restore, and no autoscaler, operator or user can start a pod meanwhile.
 
+use crate::adoption::{self, AdoptionError, Claim};
 use crate::connected_cluster::host_limits::{ACTIVE_PODS, Desired, LimitsError, NamespaceLimits, ResourceQuota};
 use crate::connected_cluster::host_namespace::{self, LABEL_CLUSTER, NamespaceError, Owner, OwnerKind};
 use hanse_api::access::TENANT_ROLES;
-use hanse_api::fleet::intent::SpaceIntent;
+use hanse_api::fleet::intent::{Adoption, SpaceIntent};
 use hanse_api::quantity::Quantity;
 use hanse_api::tenants::space::{RESERVED_NAME_PREFIX, role_group};
 use hanse_applier::{Applier, ApplyError, Content, Entry, Goal, Ownership, rbac};
@@ -45,7 +46,7 @@ pub(super) enum Unfinished {
     Failed(String),
     /// The namespace is being deleted.
     Terminating(String),
-    /// The namespace was not created for the space.
+    /// The namespace was not created for the space, and cannot be adopted.
     Foreign(String),
 }
 
@@ -68,6 +69,15 @@ impl From<NamespaceError> for Unfinished {
 impl From<ApiError> for Unfinished {
     fn from(error: ApiError) -> Self {
         Self::Failed(format!("check the cluster's API server and webhooks: {error}"))
+    }
+}
+
+impl From<AdoptionError> for Unfinished {
+    fn from(error: AdoptionError) -> Self {
+        match error {
+            AdoptionError::Refused(reason) => Self::Foreign(reason),
+            AdoptionError::Api(error) => error.into(),
+        }
     }
 }
 
@@ -118,6 +128,12 @@ pub(super) async fn reconcile(
         path: format!("/api/v1/namespaces/{name}"),
     };
 
+    match intent.adoption.as_deref() {
+        Some(wanted) if !intent.deleting => Box::pin(space.adopt(owner, wanted)).await?,
+        Some(wanted) if wanted.releases() => return Box::pin(space.release(owner, limits)).await,
+        _ => {}
+    }
+
     if intent.deleting {
         if host_namespace::delete(client, name, owner).await? {
             return Ok(());
@@ -158,6 +174,34 @@ struct Space<'a> {
 }
 
 impl Space<'_> {
+    /// Adopts the namespace, unless that is done.
+    async fn adopt(&self, owner: Owner<'_>, wanted: &Adoption) -> Result<(), AdoptionError> {
+        let claim = Claim {
+            api: &self.api,
+            namespace: &self.intent.namespace,
+            release: "",
+            owner,
+            adoption: wanted,
+        };
+        if let Some(checked) = claim.check().await? {
+            claim.commit(&checked).await?;
+        }
+        Ok(())
+    }
+
+    /// Wakes the namespace and gives it up, if it is the space's.
+    async fn release(&self, owner: Owner<'_>, limits: &NamespaceLimits<'_>) -> Result<(), Unfinished> {
+        let name = &self.intent.namespace;
+        if adoption::owned(&self.api, name, owner).await?.is_none() {
+            return Ok(());
+        }
+
+        self.wake().await?;
+        Ok(limits
+            .suspended(Box::pin(adoption::release(&self.api, name, owner)))
+            .await?)
+    }
+
     /// Returns the policy that keeps other spaces and vClusters from connecting to the space. It is absent if the space
     /// has its own for all of its pods, because NetworkPolicies add up: this one would allow what that one denies.
     async fn isolation(&self) -> Result<Entry, ApiError> {

@@ -1,6 +1,7 @@
 //! Desired state that a coordinator sends to an agent, and the observed state that the agent reports back. Both are
 //! sent as JSON on the control stream.
 
+mod adoption;
 mod helm;
 mod pki;
 mod pod;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use adoption::{Adoption, DeletionPolicy};
 pub use hanse_meta::KeyPair;
 pub use helm::{BackingStore, ChartRef, HelmConfig, HelmIntent, Runtime};
 pub use pki::{Authority, TenantPki};

@@ -176,8 +176,9 @@ impl TenantConfig {
     }
 
     /// Returns the content of the host namespace of `vci`, if it is a vCluster from a template and that is valid.
+    /// An adopted namespace gets none, so that its release leaves it as it was.
     pub fn host_content_of(&self, vci: &VirtualClusterInstance) -> Option<&HostContent> {
-        let may_have = vci.status.helm.is_some() && template_name(vci).is_some();
+        let may_have = vci.status.helm.is_some() && template_name(vci).is_some() && vci.spec.adoption.is_none();
         (may_have && self.host_content.errors.is_empty()).then_some(&*self.host_content)
     }
 

@@ -42,8 +42,8 @@ pub fn submit(tenant: &mut VirtualClusterInstance, registry: Option<u32>, change
 pub fn add_holders(tenant: &mut VirtualClusterInstance, registry: Option<u32>, holders: &[Holder]) -> ApiResult<bool> {
     let recorded = &tenant.status.issued_credentials;
     let add = Vec::from_iter(holders.iter().filter(|holder| !recorded.has(holder)).cloned());
-    // The gateway accepts no credential of an external vCluster.
-    if add.is_empty() || tenant.spec.external {
+    // The gateway accepts no credential of an external or adopted vCluster.
+    if add.is_empty() || super::adoption::has_own_keys(tenant) {
         return Ok(false);
     }
 

@@ -138,7 +138,8 @@ pub fn validate_change(old: &VirtualClusterInstance, new: &VirtualClusterInstanc
         (
             is_external(old) != is_external(new),
             "spec.external",
-            "Hanse neither takes over nor gives up a control plane; create another tenant cluster",
+            "it cannot change; to manage an external vCluster, delete this tenant cluster, which leaves it running, \
+             and run `hanse tenant adopt`",
         ),
         (before.service_uid != after.service_uid, "status.serviceUID", read_only),
         (

@@ -10,17 +10,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Namespaces of Kubernetes, of Hanse and of vCluster Platform.
-const SYSTEM_NAMES: [&str; 7] = [
-    "default",
-    "hanse",
-    "hanse-agent",
-    "hanse-system",
-    "loft",
-    "openshift",
-    "vcluster-platform",
-];
-/// Prefixes that Kubernetes and OpenShift reserve.
-const SYSTEM_PREFIXES: [&str; 2] = ["kube-", "openshift-"];
+const SYSTEM_NAMES: [&str; 5] = ["default", "hanse", "loft", "openshift", "vcluster-platform"];
+/// Prefixes of further ones.
+const SYSTEM_PREFIXES: [&str; 3] = ["hanse-", "kube-", "openshift-"];
 
 /// Go templates for the names of host namespaces, such as `{{ .Values.loft.project }}-v-{{ .Values.loft.name }}`. A
 /// pattern is rendered once, when an instance is created.
@@ -50,6 +42,11 @@ pub fn usual_name(project: &str, tenant: &str) -> String {
     format!("loft-{project}-v-{tenant}")
 }
 
+/// Returns true if `name` is reserved for the cluster's own components.
+pub fn is_system_namespace(name: &str) -> bool {
+    SYSTEM_NAMES.contains(&name) || SYSTEM_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
 /// Checks that an instance may have the namespace `name`.
 ///
 /// # Errors
@@ -57,7 +54,7 @@ pub fn usual_name(project: &str, tenant: &str) -> String {
 /// Returns the reason if it is no DNS label, or belongs to the system.
 pub fn check_name(name: &str) -> Result<(), String> {
     check_label(name).map_err(|reason| reason.to_string())?;
-    if SYSTEM_NAMES.contains(&name) || SYSTEM_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+    if is_system_namespace(name) {
         return Err("it is reserved for the system".to_owned());
     }
     Ok(())

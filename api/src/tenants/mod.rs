@@ -1,5 +1,6 @@
 //! Tenant clusters and spaces: their definitions, templates, sleep, upgrades and deletion.
 
+pub mod adoption;
 pub mod availability;
 pub mod completion;
 pub mod config;

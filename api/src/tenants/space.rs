@@ -28,8 +28,9 @@ pub const USER_PREFIX: &str = "hanse:space-user:";
 /// The [`super::Settings`] that a space has.
 pub const SETTINGS: [&str; 2] = ["ignoreWatchersSeconds", "pruneApps"];
 /// The other fields of a space's `spec`.
-pub const SPEC_FIELDS: [&str; 9] = [
+pub const SPEC_FIELDS: [&str; 10] = [
     "access",
+    "adoption",
     "clusterRef",
     "description",
     "displayName",

@@ -12,7 +12,7 @@ use crate::access::grantors::Grantors;
 use crate::access::holders::IssuedCredentials;
 use crate::access::{AccessEntry, MAX_CUSTOM_ROLES, ObjectAccess, Owner, RoleRule, is_role_name};
 use crate::fleet::StoreLimits;
-use crate::fleet::intent::{BackingStore, Runtime};
+use crate::fleet::intent::{Adoption, BackingStore, Runtime};
 use crate::fleet::placement_status::PlacementStatus;
 use crate::meta::{Condition, Object, add_preserved_fields, is_default};
 use crate::name;
@@ -78,6 +78,9 @@ pub struct VciSpec {
     /// When it takes patch releases of Kubernetes. The default is the window of its project.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub maintenance_window: Option<Box<MaintenanceWindow>>,
+    /// Takes over the existing namespace in `clusterRef`, instead of creating one. It needs `update` on the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub adoption: Option<Box<Adoption>>,
     /// True for a vCluster that was installed by other means. Immutable.
     #[serde(skip_serializing_if = "is_default")]
     pub external: bool,

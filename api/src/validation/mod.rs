@@ -11,6 +11,6 @@ mod objects;
 
 pub use metadata::validate_metadata;
 pub use objects::{
-    MAX_PROJECTS, validate_project, validate_project_secret, validate_release, validate_shared_secret,
+    MAX_PROJECTS, validate_project, validate_project_secret, validate_release, validate_shared_secret, validate_space,
     validate_space_template, validate_template_fields, validate_tenant,
 };

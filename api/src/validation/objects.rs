@@ -6,7 +6,9 @@ use crate::name::check_label;
 use crate::status::Cause;
 use crate::tenants::config::{TenantConfig, admission, helm};
 use crate::tenants::virtual_cluster_instance::{self as tenant, template_name};
-use crate::tenants::{VirtualClusterInstance, VirtualClusterTemplate, external, maintenance_window, space};
+use crate::tenants::{
+    InstanceKind, VirtualClusterInstance, VirtualClusterTemplate, adoption, external, maintenance_window, space,
+};
 
 /// Maximum number of projects that a shared secret is granted to.
 pub const MAX_PROJECTS: usize = 1000;
@@ -16,10 +18,20 @@ pub fn validate_tenant(old: Option<&VirtualClusterInstance>, new: &VirtualCluste
     let window = new.spec.maintenance_window.as_deref();
     [
         old.map_or_else(|| tenant::validate(new), |old| tenant::validate_update(old, new)),
+        adoption::validate(InstanceKind::Tenant, old, new),
         external::validate(new),
         Vec::from_iter(window.and_then(maintenance_window::validate)),
         old.map_or_else(Vec::new, |old| external::validate_change(old, new)),
         admission::validate(old, new),
+    ]
+    .concat()
+}
+
+/// Validates a space. `old` is `None` if it is new.
+pub fn validate_space(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstance) -> Vec<Cause> {
+    [
+        space::validate(old, new),
+        adoption::validate(InstanceKind::Space, old, new),
     ]
     .concat()
 }

@@ -15,11 +15,11 @@ use crate::kinds::nodes::{token, views};
 use crate::kinds::services::{cost, snapshot_restore};
 use crate::kinds::special::ALL;
 use crate::kinds::tenants::deleted_virtual_cluster::{is_restore, restore};
-use crate::kinds::tenants::{availability, force_deletion, template_preview, unblock};
+use crate::kinds::tenants::{adoption, availability, force_deletion, import_space, template_preview, unblock};
 use crate::request::{ManagementRequest, SpecialRequest};
 use crate::request_schemas::Empty;
 use hanse_api::access::Principal;
-use hanse_api::kinds::{LOFT_GROUP, SNAPSHOTS, STORAGE_GROUP, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{CLUSTERS, LOFT_GROUP, PROJECTS, SNAPSHOTS, STORAGE_GROUP, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::ApiResult;
 use hanse_apiserver::authorization::target;
 use hanse_apiserver::errors::{method_not_allowed, unknown_path};
@@ -60,8 +60,16 @@ fn is_loft_subresource(info: &RequestInfo) -> bool {
     }
 
     let subresources: &[&str] = match info.resource.as_str() {
-        "projects" => &["clusters", "templates", "members", "nodetypes", "tenants"],
+        "projects" => &[
+            "clusters",
+            "templates",
+            "importspace",
+            "members",
+            "nodetypes",
+            "tenants",
+        ],
         "clusters" => &[
+            "adoptionplan",
             "agentrevocation",
             "enrolmenttoken",
             "accesskey",
@@ -196,6 +204,8 @@ async fn authorize(context: &Context, principal: &Principal, info: &RequestInfo)
             }
             return tenant.authorize(context, principal).await;
         }
+        ("clusters", "adoptionplan") => ("update", &CLUSTERS),
+        ("projects", "importspace") => ("get", &PROJECTS),
         ("virtualclustersnapshots", "restore") => ("get", &SNAPSHOTS),
         _ => return authorizer.authorize(principal, &[&info.verb], &target(info)).await,
     };
@@ -220,12 +230,14 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<
         ["deletedprojects", "restore", "create"] => Box::pin(deleted_project::restore(context, request)),
         ["deletedvirtualclusters", "restore", "create"] => Box::pin(restore(context, request)),
         ["projects", "clusters", "get"] => Box::pin(project_clusters(context, request)),
+        ["projects", "importspace", "create"] => Box::pin(import_space::create(context, request)),
         ["projects", "members", "get"] => Box::pin(members::of_project(context, request)),
         ["projects", "nodetypes", "get"] => Box::pin(views::project_node_types(context, request)),
         ["projects", "templates", "get"] => Box::pin(project_templates(context, request)),
         ["projects", "tenants", "get"] => Box::pin(project_tenants(context, request)),
         ["projectinvitations", ..] => Box::pin(invitations::serve(context, request)),
         ["clusters", "accesskey", "get"] => Box::pin(credentials::cluster_key(context, request)),
+        ["clusters", "adoptionplan", "get"] => Box::pin(adoption::get_plan(context, request)),
         ["clusters", "agentconfig", "get"] => Box::pin(credentials::agent_config(context, request)),
         ["clusters", "agentrevocation", "create"] => Box::pin(agent_revocation::revoke(context, request)),
         ["clusters", "enrolmenttoken", "create"] => Box::pin(credentials::enrolment_token(context, request)),

@@ -3,8 +3,8 @@
 use hanse_api::Timestamp;
 use hanse_api::fleet::Routes;
 use hanse_api::status::Status;
+use hanse_api::tenants::adoption::has_own_keys;
 use hanse_api::tenants::config::TenantConfig;
-use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::host_name::HostNameSettings;
 use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::sleep::{self, ActivityFilter, ActivityInfo, MAX_WATCHERS, SleepStatus};
@@ -77,7 +77,7 @@ impl SleepState {
             revision,
             group,
             message,
-            host_name: config.host_name.filter(|_| !is_external(&vci)),
+            host_name: config.host_name.filter(|_| !has_own_keys(&vci)),
             is_stuck: vci.status.phase == Phase::Failed || vci.status.reason == "AgentOffline",
             routes: Routes::of(&vci.status.placement),
             is_moving: is_moving(&vci),

@@ -244,7 +244,7 @@ pub(super) fn observe_deletion(cache: &ManagementCache, space: &mut VirtualClust
 
     let synced = synced(cache, space, &cache.spaces.intent(&cache.projects, space));
     let message = if synced.is_true() {
-        "its namespace is deleted"
+        "it has no namespace any more"
     } else {
         &synced.message
     };

@@ -10,6 +10,7 @@ use hanse_api::fleet::intent::{
     BackingStore, HelmConfig, HelmIntent, Runtime, TenantIntent, TenantReport, UpgradeStage,
 };
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::adoption::is_released_by_deletion;
 use hanse_api::tenants::config::helm;
 use hanse_api::tenants::deletion::retention::has_run;
 use hanse_api::tenants::helm_status::{HelmStatus, host_namespace, release_name};
@@ -35,8 +36,9 @@ pub(crate) fn listed_release<'a>(cache: &'a ManagementCache, cluster: &str, id: 
 
 /// Returns the sleeping entry that keeps the volumes of a release that `cluster` should no longer run.
 ///
-/// A release is given up only if it has moved, or was deleted before it ever ran. A missing object proves nothing,
-/// because the cache may show only half of a deletion or a restore. The `retention` controller removes the entry.
+/// A release is given up only if it has moved, was deleted before it ever ran, or was adopted and goes on running. A
+/// missing object proves nothing, because the cache may show only half of a deletion or a restore. The `retention`
+/// controller removes the entry.
 pub(crate) fn kept_release(cache: &ManagementCache, cluster: &str, old: &TenantIntent) -> Option<TenantIntent> {
     let host = cache
         .host_of(&old.tenant)
@@ -47,7 +49,8 @@ pub(crate) fn kept_release(cache: &ManagementCache, cluster: &str, old: &TenantI
         let has_no_release = tenant.object.status.runtime == Some(Runtime::Pod);
         // The copy of a delegated tenant cluster may not show yet that it has run.
         let has_never_run = !has_run(&tenant.object) && tenant.object.status.store.delegation.is_none();
-        meta.uid == old.tenant && (has_no_release || (meta.deletion_timestamp.is_some() && has_never_run))
+        let keeps_nothing = has_never_run || is_released_by_deletion(&tenant.object);
+        meta.uid == old.tenant && (has_no_release || (meta.deletion_timestamp.is_some() && keeps_nothing))
     });
     let has_moved = !host.is_empty() && host != cluster;
     if is_unused || has_moved {
@@ -66,6 +69,10 @@ pub(crate) fn kept_release(cache: &ManagementCache, cluster: &str, old: &TenantI
     release.previous = None;
     // It has no account any more. Its namespace keeps the limits that it had.
     release.has_quota = false;
+    // The policy may have changed just before the deletion.
+    if let Some(tenant) = tenant.filter(|tenant| tenant.object.metadata.uid == old.tenant) {
+        release.adoption.clone_from(&tenant.object.spec.adoption);
+    }
     Some(kept)
 }
 
@@ -106,7 +113,9 @@ fn chosen_namespace(tenant: &VirtualClusterInstance) -> Option<&str> {
         .helm
         .as_ref()
         .is_none_or(|release| release.namespace.is_empty());
-    (has_none && !name.is_empty() && *name != usual_name(project, tenant.name())).then_some(name.as_str())
+    // The agent decides who gets an existing namespace, and several clusters may have one of that name.
+    let is_new = has_none && tenant.spec.adoption.is_none();
+    (is_new && !name.is_empty() && *name != usual_name(project, tenant.name())).then_some(name.as_str())
 }
 
 /// Returns the reason why a new release cannot have the namespace that was chosen for it.
@@ -123,6 +132,9 @@ pub(crate) fn namespace_conflict(cache: &ManagementCache, tenant: &VirtualCluste
 pub(crate) fn assign(cache: &ManagementCache, tenant: &mut VirtualClusterInstance, backing_store: BackingStore) {
     if tenant.status.runtime != Some(Runtime::Helm) {
         return;
+    }
+    if tenant.spec.adoption.is_some() {
+        return assign_adopted(tenant);
     }
 
     let chosen = chosen_namespace(tenant).map(str::to_owned);
@@ -145,6 +157,26 @@ pub(crate) fn assign(cache: &ManagementCache, tenant: &mut VirtualClusterInstanc
     if tenant.spec.cluster_ref.namespace.is_empty() {
         tenant.spec.cluster_ref.namespace.clone_from(&release.namespace);
     }
+}
+
+/// Records the release that `tenant` adopts. Its versions count as running, so that no default replaces them.
+fn assign_adopted(tenant: &mut VirtualClusterInstance) {
+    let Some(adoption) = &tenant.spec.adoption else { return };
+    let host = &mut tenant.spec.cluster_ref;
+
+    // A restored tenant cluster already has its release.
+    if let Some(release) = &tenant.status.helm {
+        return host.namespace.clone_from(&release.namespace);
+    }
+
+    tenant.status.kubernetes_version = format!("v{}", adoption.kubernetes_version.trim_start_matches('v'));
+    tenant.status.helm = Some(Box::new(HelmStatus {
+        namespace: host.namespace.clone(),
+        release: host.virtual_cluster.clone(),
+        backing_store: BackingStore::Cluster,
+        chart_version: adoption.chart_version.clone(),
+        ..HelmStatus::default()
+    }));
 }
 
 /// Returns the requested configuration, or the reason and the message why it is not used.
@@ -201,6 +233,7 @@ pub(crate) fn intent(
         has_quota: has_own_quota
             || project.is_none_or(|project| !project.object.spec.quotas.compute_limits().is_empty()),
         namespace: status.namespace.clone(),
+        adoption: tenant.spec.adoption.clone(),
         release: status.release.clone(),
         backing_store: status.backing_store,
         sleeping: config.is_none(),

@@ -288,3 +288,37 @@ fn chosen_namespace_is_used_unless_another_tenant_has_it() {
     };
     assert!(tenant.status.message.contains("namespace team belongs to another"));
 }
+
+#[test]
+fn adopted_tenant_keeps_its_release_and_its_versions_until_it_is_deleted() {
+    for (policy, is_kept) in [("Release", false), ("Delete", true)] {
+        let spec = json!({
+            "clusterRef": { "cluster": "a", "namespace": "team-a", "virtualCluster": "shop" },
+            "adoption": {
+                "namespaceUID": "uid-1", "chartVersion": "0.30.1", "kubernetesVersion": "1.33.4",
+                "deletionPolicy": policy,
+            },
+        });
+        let mut fixture = fixture();
+        place(&mut fixture, |tenant| {
+            tenant.spec = serde_json::from_value(spec).unwrap()
+        })
+        .unwrap();
+
+        let listed = release(&fixture, "a").unwrap();
+        assert_eq!([listed.namespace.as_str(), listed.release.as_str()], ["team-a", "shop"]);
+        assert_eq!(listed.adoption, demo(&fixture).spec.adoption);
+        let values = json!({ "controlPlane": { "distro": { "k8s": { "image": { "tag": "v1.33.4" } } } } });
+        assert_eq!(
+            json!(listed.config),
+            json!({ "chart": { "version": "0.30.1" }, "values": values })
+        );
+        assert!(check_move(&fixture, "b").unwrap_err().contains("cannot move"));
+
+        edit(&mut fixture, |tenant| tenant.metadata.deletion_timestamp = Some(START));
+        assert_eq!(
+            release(&fixture, "a").map(|kept| kept.sleeping),
+            is_kept.then_some(true)
+        );
+    }
+}

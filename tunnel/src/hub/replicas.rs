@@ -25,7 +25,7 @@ impl Recipient {
     pub(super) const fn of(target: &Target) -> Self {
         match target {
             Target::Tenant { .. } | Target::TenantWithToken { .. } => Self::Any,
-            Target::Cluster | Target::Logs { .. } | Target::GpuSamples => Self::Leader,
+            Target::Cluster | Target::Logs { .. } | Target::GpuSamples | Target::AdoptionPlan { .. } => Self::Leader,
         }
     }
 }

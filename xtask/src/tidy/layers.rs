@@ -108,9 +108,10 @@ const LAYERS: &[(&str, &str)] = &[
 
 /// Additional edges that only tests may use. The gateway's tests of deletion and expiry need the controllers, and
 /// end-to-end tests use the workloads and faults of the chaos tests. The installer's tests load its server files.
-/// The tests of `applier` and `tenant-nodes` need an API server, and the latter compare the planner with
+/// The tests of `agent`, `applier` and `tenant-nodes` need an API server, and the last compare the planner with
 /// kube-scheduler.
 const DEV_EDGES: &[(&str, &str)] = &[
+    ("agent", "agent-testing"),
     ("applier", "agent-testing"),
     ("tenant-nodes", "agent-testing"),
     ("tenant-nodes", "autoscaler"),

@@ -45,6 +45,8 @@ const LIMITED_GPUS: &str = "hanse.dev/limited-gpus";
 const PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of such checks.
 const MAX_CHECKS: u32 = 30;
+/// Time between two checks of a new admission policy.
+const POLICY_PAUSE: Duration = Duration::from_millis(300);
 /// Bounds of the interval between passes, which grows while nothing changes.
 const RESYNC_MIN: Duration = Duration::from_secs(1);
 const RESYNC_MAX: Duration = Duration::from_secs(30);
@@ -130,6 +132,12 @@ impl<'a> NamespaceLimits<'a> {
             return Ok(());
         }
         policy::probe(&self.api().await, self.owner.cluster, &path(desired)).await
+    }
+
+    /// Runs `work` while no pass repairs the limits.
+    pub(crate) async fn suspended<T>(&self, work: impl Future<Output = T>) -> T {
+        let _no_pass = self.enforced.lock().await;
+        work.await
     }
 
     /// Follows the allotments, reports the usage and repairs the limits, whenever `select` finds a namespace in the
@@ -440,6 +448,31 @@ impl<'a> NamespaceLimits<'a> {
         api.for_each(&Selection::at(pods), count).await?;
         Ok(overdue)
     }
+}
+
+/// Installs the admission policies if they are enabled, and waits until they apply to the namespace at `path`.
+pub(crate) async fn await_policy(
+    api: &ApiClient,
+    cluster: &str,
+    config: &LimitsConfig,
+    path: &str,
+) -> Result<(), LimitsError> {
+    if !config.admission_policy {
+        return Ok(());
+    }
+
+    let attempt = || async move {
+        Box::pin(policy::apply(api, cluster, config)).await?;
+        policy::probe(api, cluster, path).await
+    };
+    // The role for writing them takes effect with a delay, and so does a new policy.
+    for _ in 1..MAX_CHECKS {
+        match attempt().await {
+            Err(LimitsError::Api(_) | LimitsError::Pending(_)) => api.clock.sleep(POLICY_PAUSE).await,
+            outcome => return outcome,
+        }
+    }
+    attempt().await
 }
 
 fn path(desired: &Desired) -> String {

@@ -269,8 +269,8 @@ impl ApiProxy {
                 }),
                 None => Err(no_cluster_api(&self.cluster).into()),
             },
-            Target::Logs { .. } | Target::GpuSamples => {
-                let text = "logs and samples must be read with a plain GET request, without a protocol upgrade";
+            Target::Logs { .. } | Target::GpuSamples | Target::AdoptionPlan { .. } => {
+                let text = "logs, samples and plans must be read with a plain GET request, without a protocol upgrade";
                 Err(Box::new(Status::new(Reason::BadRequest, text)).into())
             }
             Target::Tenant { id } | Target::TenantWithToken { id } => {
@@ -368,9 +368,11 @@ fn build_request(head: &RequestHead, principal: &Principal, target: &ApiTarget) 
     *request.uri_mut() = http::Uri::from(head.path_and_query.clone());
     let headers = match head.target {
         Target::TenantWithToken { .. } => headers::token_request_headers(&head.headers),
-        Target::Cluster | Target::Tenant { .. } | Target::Logs { .. } | Target::GpuSamples => {
-            impersonating(target, &head.headers, principal)
-        }
+        Target::Cluster
+        | Target::Tenant { .. }
+        | Target::Logs { .. }
+        | Target::GpuSamples
+        | Target::AdoptionPlan { .. } => impersonating(target, &head.headers, principal),
     };
     *request.headers_mut() = headers.map_err(|error| bad_request(&error))?;
     address_to(target, request)

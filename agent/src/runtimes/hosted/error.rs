@@ -1,5 +1,6 @@
 //! Failures of the `helm` and `pod` runtimes, and the messages that users see for them.
 
+use crate::adoption::AdoptionError;
 use crate::connected_cluster::host_limits::LimitsError;
 use crate::connected_cluster::host_namespace::NamespaceError;
 use crate::error::AgentError;
@@ -30,6 +31,9 @@ pub(crate) enum Error {
     Agent(AgentError),
     #[error(transparent)]
     Namespace(NamespaceError),
+    /// The text has the remedy.
+    #[error("{0}")]
+    NotAdopted(String),
     #[error(transparent)]
     Limits(#[from] LimitsError),
     #[error("the connected cluster failed a request: {0}; the agent retries, so check its API server if this lasts")]
@@ -88,6 +92,15 @@ impl From<NamespaceError> for Error {
     }
 }
 
+impl From<AdoptionError> for Error {
+    fn from(error: AdoptionError) -> Self {
+        match error {
+            AdoptionError::Refused(reason) => Self::NotAdopted(reason),
+            AdoptionError::Api(error) => Self::Api(error.to_string()),
+        }
+    }
+}
+
 impl From<AgentError> for Error {
     fn from(error: AgentError) -> Self {
         match error {
@@ -110,7 +123,7 @@ impl Error {
                 true
             }
             Self::Check(_) | Self::Refused(_) | Self::Version(..) | Self::StillDeploying(_) => false,
-            Self::NotVcluster | Self::NoStoreService | Self::WrongRuntime => false,
+            Self::NotAdopted(_) | Self::NotVcluster | Self::NoStoreService | Self::WrongRuntime => false,
         }
     }
 

@@ -35,7 +35,8 @@ pub(super) struct Wanted {
 
 impl Wanted {
     pub(super) fn of(intent: &TenantIntent) -> Option<Self> {
-        intent.helm.as_ref().map(|helm| Self {
+        let created = intent.helm.as_ref().filter(|helm| helm.adoption.is_none());
+        created.map(|helm| Self {
             namespace: helm.namespace.clone(),
             metadata: helm.host_metadata.clone(),
             objects_digest: helm.host_objects_digest.clone(),

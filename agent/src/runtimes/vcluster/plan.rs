@@ -28,6 +28,8 @@ pub(super) enum Change {
     DeleteSyncedPods,
     Uninstall,
     DeleteNamespace,
+    /// Gives up an adopted namespace.
+    Release,
 }
 
 /// The next step for a tenant that should run.
@@ -242,6 +244,21 @@ pub(super) fn remove(observed: &Observed, is_uninstalled: bool) -> Stop {
     }
 }
 
+/// Plans for an adopted tenant that should go on running without the agent.
+pub(super) fn release(observed: &Observed) -> Stop {
+    if !observed.namespace.is_usable() {
+        return Stop::Done;
+    }
+
+    let asleep = observed.workloads.iter().find(|found| found.awake_replicas.is_some());
+    let held = observed.control_plane().filter(|workload| workload.is_held);
+    Stop::Change(match (asleep, held) {
+        (Some(asleep), _) => Change::ScaleUp(asleep.clone()),
+        (None, Some(held)) => Change::Hold(held.clone(), false),
+        (None, None) => Change::Release,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -450,5 +467,33 @@ mod tests {
             lead(&progress, &cluster("old", true, &["old"])),
             Step::Change(Change::Apply)
         );
+    }
+
+    #[test]
+    fn adopted_vcluster_is_woken_before_it_is_released() {
+        let asleep = Workload {
+            awake_replicas: Some(1),
+            ..Workload::default()
+        };
+        for (namespace, workload, expected) in [
+            (
+                NamespaceState::Owned,
+                asleep.clone(),
+                Stop::Change(Change::ScaleUp(asleep.clone())),
+            ),
+            (
+                NamespaceState::Owned,
+                Workload::default(),
+                Stop::Change(Change::Release),
+            ),
+            (NamespaceState::Foreign, asleep.clone(), Stop::Done),
+        ] {
+            let observed = Observed {
+                namespace,
+                workloads: vec![workload],
+                ..Observed::default()
+            };
+            assert_eq!(super::release(&observed), expected);
+        }
     }
 }

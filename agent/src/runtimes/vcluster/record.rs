@@ -9,7 +9,8 @@ use crate::replica::records::Records;
 use crate::runtimes::hosted::error::Error;
 use crate::runtimes::rollout::{Request, Rollout, Upgrade};
 use hanse_api::Timestamp;
-use hanse_api::fleet::intent::HelmIntent;
+use hanse_api::fleet::intent::{Adoption, HelmConfig, HelmIntent};
+use hanse_api::tenants::kubernetes_version::Version;
 use serde::{Deserialize, Serialize};
 
 /// The state of one release.
@@ -30,6 +31,10 @@ pub(super) struct Record {
     pub(super) removing: bool,
     /// True if the removal keeps the namespace, because the servers have forgotten the tenant in a restore.
     pub(super) forgotten: bool,
+    /// The adoption in the latest intent, which decides what a removal does.
+    pub(super) adoption: Option<Box<Adoption>>,
+    /// The configuration that an adopted release had.
+    pub(super) found: Option<Box<Config>>,
 }
 
 impl Record {
@@ -42,18 +47,38 @@ impl Record {
         }
     }
 
+    /// Records that the release runs with the configuration `found`, so that helm need not apply that.
+    pub(super) fn start_from(&mut self, found: Config) {
+        self.rollout = None;
+        self.applied = Some(found.render(None).fingerprint);
+        self.found = Some(Box::new(found));
+    }
+
+    /// Returns true if a removal leaves the vCluster running. So does that of an adoption that has not completed, or
+    /// that the servers have forgotten.
+    pub(super) fn is_released(&self) -> bool {
+        let adoption = self.adoption.as_ref();
+        adoption.is_some_and(|adoption| adoption.releases() || self.forgotten || !self.is_proven())
+    }
+
     /// Passes `intent` to the rollout.
     ///
     /// # Errors
     ///
     /// Returns an error if the tenant has never worked, and its configuration is invalid.
     pub(super) fn follow(&mut self, intent: &HelmIntent, defaults: &Defaults, now: Timestamp) -> Result<(), Error> {
+        let found = self.found.as_deref();
+        let resolve = |config: &HelmConfig, running: Option<Version>| match found {
+            Some(found) => defaults.resolve_adopted(found, config, running),
+            None => defaults.resolve(config, running),
+        };
+
         let mut rollout = match self.rollout.take() {
             Some(rollout) if rollout.is_proven() => rollout,
             _ => {
                 let previous = intent.previous.as_ref();
-                let previous = previous.and_then(|previous| defaults.resolve(previous, None).ok());
-                Rollout::start(previous, defaults.resolve(&intent.config, None))?
+                let previous = previous.and_then(|previous| resolve(previous, None).ok());
+                Rollout::start(previous, resolve(&intent.config, None))?
             }
         };
 
@@ -64,7 +89,7 @@ impl Record {
             // Keys are added when a configuration is rendered, so new ones replace the pod without a candidate.
             with_new_keys: None,
         };
-        match defaults.resolve(&intent.config, Some(request.active.version)) {
+        match resolve(&intent.config, Some(request.active.version)) {
             Ok(same) if same.is_equivalent(&request.active) => request.active = same,
             Ok(other) => request.upgrade = Upgrade::To(other),
             Err(error) => request.upgrade = Upgrade::Invalid(error.message()),
@@ -136,6 +161,28 @@ mod tests {
         let rollout = follow(&mut record, "");
         assert!(rollout.upcoming().is_none());
         assert_eq!(rollout.active().digest, with_version("").digest());
+    }
+
+    #[test]
+    fn adopted_vcluster_is_deleted_only_on_request_and_after_it_has_served() {
+        use hanse_api::fleet::intent::DeletionPolicy::{Delete, Release};
+        for (policy, has_served, forgotten, expected) in [
+            (None, false, false, false),
+            (Some(Release), true, false, true),
+            (Some(Delete), true, false, false),
+            (Some(Delete), false, false, true),
+            (Some(Delete), true, true, true),
+        ] {
+            let mut record = if has_served { running("1.34") } else { Record::default() };
+            record.forgotten = forgotten;
+            record.adoption = policy.map(|deletion_policy| {
+                Box::new(Adoption {
+                    deletion_policy,
+                    ..Adoption::default()
+                })
+            });
+            assert_eq!(record.is_released(), expected, "{policy:?} {has_served} {forgotten}");
+        }
     }
 
     #[test]

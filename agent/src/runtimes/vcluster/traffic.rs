@@ -73,13 +73,17 @@ impl Traffic<'_> {
     /// impersonation with an access review, which a webhook of the tenant can reject.
     fn target(&self, intent: &TenantIntent, address: SocketAddr) -> Result<ApiTarget, AgentError> {
         let pki = keys(intent)?;
+        let clock = self.host.clock.clone();
+        let supervisor = self.host.supervisor.clone();
+        // An adopted vCluster does not trust the agent's front-proxy CA.
+        if intent.helm.as_ref().is_some_and(|helm| helm.adoption.is_some()) {
+            return ApiTarget::new(self.tenant, address, pki, clock, supervisor);
+        }
+
         let now = self.host.clock.wall();
         let identity = front_proxy::derive_ca(&pki.ca)
             .and_then(|ca| ca.issue(&front_proxy::client(FRONT_PROXY_DAYS), now))
             .map_err(AgentError::keys(&format!("tenant {}", self.tenant)))?;
-
-        let clock = self.host.clock.clone();
-        let supervisor = self.host.supervisor.clone();
         ApiTarget::front_proxy(self.tenant, address, pki, &identity, clock, supervisor)
     }
 

@@ -1,7 +1,9 @@
 //! The chart and the values of a tenant.
 //!
 //! Later layers win: the built-in defaults, the administrator's defaults, the tenant's values, and the values that
-//! connect the vCluster to its store and keys.
+//! connect the vCluster to its store and keys. The module `adopted` has the layers of an adopted vCluster.
+
+mod adopted;
 
 use crate::connected_cluster::host_limits::CONTROL_PLANE_CLASS;
 use crate::error::AgentError;
@@ -75,10 +77,12 @@ impl Config {
         !before.is_null() && before != after
     }
 
-    /// Adds the values for the store and the keys, and the fingerprint.
-    pub(super) fn render(&self, state: &StateValues) -> Rendered {
+    /// Adds the fingerprint, and the values for the store and the keys. An adopted vCluster has no `state`.
+    pub(super) fn render(&self, state: Option<&StateValues>) -> Rendered {
         let mut values = self.values.clone();
-        state.add_to(&mut values);
+        if let Some(state) = state {
+            state.add_to(&mut values);
+        }
         values.sort_all_objects();
 
         let fingerprint = short_hash(&json!([self.chart, values]).to_string());
@@ -88,7 +92,7 @@ impl Config {
         Rendered {
             chart: self.chart.clone(),
             values: values.to_string(),
-            has_own_encryption: state.yields_to(&self.values),
+            has_own_encryption: state.is_some_and(|state| state.yields_to(&self.values)),
             fingerprint,
         }
     }
@@ -155,19 +159,11 @@ impl Defaults {
     /// Applies the defaults to `desired`. A tenant that requests no Kubernetes version keeps the `running` one.
     pub(super) fn resolve(&self, desired: &HelmConfig, running: Option<Version>) -> Result<Config, Error> {
         let own = Value::from(desired.values.clone());
-        let requested = ["/controlPlane/distro/k8s/version", "/controlPlane/distro/k8s/image/tag"]
-            .into_iter()
-            .find_map(|path| own.pointer(path)?.as_str().filter(|text| !text.is_empty()));
-        let version = match requested {
-            None => running.unwrap_or(self.versions.default),
-            Some(requested) => choose(requested, running, &self.versions.available)
-                .map_err(|reason| Error::Version(requested.to_owned(), reason))?,
-        };
+        let version = self.choose_version(&own, running)?;
 
         let mut values = self.values.clone();
         merge(&mut values, own);
-        let k8s = json!({"version": "", "image": {"tag": format!("v{version}")}});
-        merge(&mut values, json!({"controlPlane": {"distro": {"k8s": k8s}}}));
+        set_version(&mut values, version);
         disable_leader_election(&mut values);
 
         // The quota of the namespace would count a control plane without a class.
@@ -183,6 +179,18 @@ impl Defaults {
             version,
             values,
         })
+    }
+
+    /// Returns the Kubernetes version for the tenant's `own` values.
+    fn choose_version(&self, own: &Value, running: Option<Version>) -> Result<Version, Error> {
+        let requested = ["/controlPlane/distro/k8s/version", "/controlPlane/distro/k8s/image/tag"]
+            .into_iter()
+            .find_map(|path| own.pointer(path)?.as_str().filter(|text| !text.is_empty()));
+        match requested {
+            None => Ok(running.unwrap_or(self.versions.default)),
+            Some(requested) => choose(requested, running, &self.versions.available)
+                .map_err(|reason| Error::Version(requested.to_owned(), reason)),
+        }
     }
 
     /// Returns the location of `chart`. Only the agent's own configuration can name a directory.
@@ -206,6 +214,11 @@ impl Defaults {
             ..RemoteChart::default()
         })
     }
+}
+
+fn set_version(values: &mut Value, version: Version) {
+    let k8s = json!({"version": "", "image": {"tag": format!("v{version}")}});
+    merge(values, json!({"controlPlane": {"distro": {"k8s": k8s}}}));
 }
 
 /// Turns off the leader election of a single controller manager, unless the values decide it.

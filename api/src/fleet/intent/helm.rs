@@ -1,5 +1,6 @@
 //! The parts of intents and reports that concern the `helm` runtime.
 
+use super::adoption::Adoption;
 use crate::meta::is_default;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -42,8 +43,11 @@ pub enum BackingStore {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HelmIntent {
-    /// Host namespace, which the agent creates. It never changes.
+    /// Host namespace, which the agent creates or adopts. It never changes.
     pub namespace: String,
+    /// Set if the namespace and the release existed before the tenant cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub adoption: Option<Box<Adoption>>,
     /// Name of the release. It never changes.
     pub release: String,
     /// Place of the tenant's state. It never changes.

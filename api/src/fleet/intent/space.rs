@@ -1,5 +1,6 @@
 //! Desired and observed state of a space.
 
+use super::adoption::Adoption;
 use super::{ApplyResult, CONFIG_DIGEST_LENGTH};
 use crate::access::quota::Amounts;
 use data_encoding::HEXLOWER;
@@ -20,6 +21,9 @@ pub struct SpaceIntent {
     pub project: String,
     /// Name of its namespace.
     pub namespace: String,
+    /// Set if that namespace existed before the space.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub adoption: Option<Box<Adoption>>,
     /// Labels of the namespace.
     pub labels: BTreeMap<String, String>,
     /// Annotations of the namespace.
@@ -30,7 +34,7 @@ pub struct SpaceIntent {
     pub objects_digest: String,
     /// True if no pod may run.
     pub sleeping: bool,
-    /// True if the namespace must be deleted.
+    /// True if the namespace must be deleted, or released if `adoption` says so.
     pub deleting: bool,
 }
 
@@ -55,7 +59,7 @@ pub enum SpaceState {
     Synced,
     /// A request has failed, and is being retried.
     Error,
-    /// The namespace exists, and was not created for this space.
+    /// The namespace exists, and was not created for this space, or it cannot be adopted.
     Foreign,
 }
 

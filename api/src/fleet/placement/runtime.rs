@@ -61,6 +61,17 @@ pub fn runtime_problem(
         return Some((reason, RECREATE));
     }
 
+    if tenant.spec.adoption.is_some() {
+        if runtime_on(cluster, tenant, config) != Runtime::Helm {
+            let reason = "it does not have the helm runtime, which an adopted vCluster needs";
+            return Some((reason, "install the chart of its agent with rbac.workloads=true"));
+        }
+        if !project.spec.quotas.compute_limits().names().is_empty() {
+            let reason = "the project has compute quotas, which do not work in an adopted vCluster";
+            return Some((reason, "remove them"));
+        }
+    }
+
     match (tenant.status.runtime, runtime_on(cluster, tenant, config)) {
         (Some(Runtime::Helm), Runtime::Process | Runtime::Pod) => {
             Some(("it does not have the tenant cluster's runtime, helm", RECREATE))

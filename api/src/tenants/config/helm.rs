@@ -337,7 +337,9 @@ pub fn resolve(
     };
 
     let mut values = settings.values.clone();
-    if !vci.status.has_state_in_cluster()
+    // An adopted vCluster keeps the store that its release has.
+    let is_adopted = vci.spec.adoption.is_some();
+    if (is_adopted || !vci.status.has_state_in_cluster())
         && let Some(Value::Object(section)) = values.get_mut("controlPlane")
     {
         section.remove("backingStore");
@@ -361,8 +363,12 @@ pub fn resolve(
         );
     }
 
-    // Otherwise, a user could turn network policies off by not using a template.
-    set_default(&mut values, unsupported::NETWORK_POLICY, true.into());
+    // Otherwise, a user could turn network policies off by not using a template. In an adopted vCluster, they would
+    // cut connections that exist.
+    if !is_adopted {
+        set_default(&mut values, unsupported::NETWORK_POLICY, true.into());
+    }
+
     let chart = ChartRef {
         version,
         ..settings.chart.clone()

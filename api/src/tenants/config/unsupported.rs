@@ -2,12 +2,14 @@
 
 use super::MAX_FINDINGS;
 use super::reader::{Reader, printable};
-use super::settings;
+use super::{host_content, settings};
 use crate::apps::validation::long_timeout;
 use crate::compatibility::{Finding, Impact};
+use crate::meta::is_default;
 use crate::name::project_of_namespace;
 use crate::tenants::host_namespace::usual_name;
 use crate::tenants::sleep::AutoSleep;
+use crate::tenants::virtual_cluster_instance::{definition, definition_path};
 use crate::tenants::{Definition, VirtualClusterInstance};
 use serde_json::Value;
 
@@ -107,6 +109,10 @@ pub(super) fn in_spec(vci: &VirtualClusterInstance) -> Vec<Finding> {
     if vci.spec.network_peer {
         let reason = "Hanse always connects through the host's agent";
         findings.push(Finding::new("spec.networkPeer", Impact::Harmless, reason));
+    }
+    if vci.spec.adoption.is_some() && !is_default(&definition(vci).space_template) {
+        let reason = "it is not applied in an adopted namespace; apply its content with kubectl";
+        findings.push(Finding::new(host_content::FIELD, Impact::Lost, reason).below(definition_path(vci)));
     }
 
     // Placement fills in this name for the clients that display it. Only the `helm` runtime creates the namespace.

@@ -8,6 +8,7 @@
 use super::protection;
 use crate::meta::ObjectMeta;
 use crate::tenants::VirtualClusterInstance;
+use crate::tenants::adoption;
 use crate::tenants::config::TenantConfig;
 use crate::tenants::deleted::delete_after;
 use crate::tenants::sleep::last_activity;
@@ -79,6 +80,12 @@ pub fn stage(vci: &VirtualClusterInstance, config: &TenantConfig, now: Timestamp
         return Stage::Blocked {
             reason: "DeletionProtected",
             remedy,
+        };
+    }
+    if adoption::is_released_by_deletion(vci) {
+        return Stage::Blocked {
+            reason: "Adopted",
+            remedy: adoption::ALLOW_DELETION.to_owned(),
         };
     }
     // The part that cannot be read may be the protection.

@@ -43,6 +43,7 @@ pub fn stand_in(store: &TenantStore, release: Option<&HelmIntent>) -> VirtualClu
     vci.metadata.namespace.clone_from(&store.metadata.namespace);
     vci.metadata.uid.clone_from(&store.spec.tenant);
     vci.metadata.generation = 1;
+    vci.spec.adoption = release.and_then(|release| release.adoption.clone());
 
     let status = &mut vci.status;
     status.deletion.previous_cluster.clone_from(&store.spec.cluster);

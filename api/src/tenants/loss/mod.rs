@@ -203,7 +203,8 @@ pub fn assess(
     workloads: &Workloads,
 ) -> Loss {
     use Operation::{AutoDelete, AutoSleep, Delete, Move, Restore, Sleep, Update};
-    if super::external::is_external(instance) {
+    let is_release = matches!(operation, Delete) && super::adoption::is_released_by_deletion(instance);
+    if is_release || super::external::is_external(instance) {
         return Loss::default();
     }
 

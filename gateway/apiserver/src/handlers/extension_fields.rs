@@ -45,7 +45,7 @@ const DEFINITION: &[Extension] = &[
 ];
 const INSTANCE: &[Extension] = &[
     Fields(&settings::NAMES),
-    Fields(&["maintenanceWindow", "withheldAddresses"]),
+    Fields(&["adoption", "maintenanceWindow", "withheldAddresses"]),
     Member("template", DEFINITION),
 ];
 const TEMPLATE: &[Extension] = &[

@@ -69,7 +69,7 @@ impl Authorizer {
     /// Returns 403 if the record could not show their loss of access, or an error from the store.
     pub async fn unrecorded_holders(&self, project: &str, name: &str, grant: &Grant) -> ApiResult<Vec<Holder>> {
         let tenant = self.read_tenant(&project_namespace(project), name).await?;
-        if tenant.spec.external {
+        if hanse_api::tenants::adoption::has_own_keys(&tenant) {
             return Ok(Vec::new());
         }
 

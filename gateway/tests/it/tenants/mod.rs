@@ -1,5 +1,6 @@
 //! Tests of tenant clusters, spaces and templates.
 
+pub(crate) mod adoption;
 pub(crate) mod availability;
 pub(crate) mod config;
 pub(crate) mod deletion;

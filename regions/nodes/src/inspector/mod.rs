@@ -3,6 +3,7 @@
 //! Workloads come from the tenant's key space, which is exact even if its host is unreachable. Those of a space, and of
 //! a vCluster that keeps its state in its host, come from their API server. Neither counts as activity.
 
+mod adoption;
 mod probe;
 mod removed_apis;
 mod webhooks;

@@ -31,8 +31,8 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::fleet::{RevokedKeySpec, TenantStore, TenantStoreSpec};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::adoption::has_own_keys;
 use hanse_api::tenants::encryption::PROVIDER_CONFIG_FLAG;
-use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::rotation::{RevocationCount, Revocations};
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_base::fault_injection::Bug;
@@ -95,8 +95,8 @@ impl Reconciler for KeyRotation {
     }
 
     fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
-        // An external tenant cluster has keys of its own.
-        let Some((cached, store)) = cache.placed(key).filter(|(tenant, _)| !is_external(&tenant.object)) else {
+        // An external or adopted tenant cluster has keys of its own.
+        let Some((cached, store)) = cache.placed(key).filter(|(tenant, _)| !has_own_keys(&tenant.object)) else {
             return Plan::converged();
         };
         let tenant = cached.object.as_ref();
@@ -183,5 +183,5 @@ fn has_reported(cache: &ManagementCache, cluster: &str) -> bool {
 pub(crate) fn can_encrypt(cache: &ManagementCache, tenant: &VirtualClusterInstance, cluster: &str) -> bool {
     let values = &definition(tenant).helm_release.values;
     let has_own = tenant.status.helm.is_some() && values.contains(PROVIDER_CONFIG_FLAG);
-    has_reported(cache, cluster) && !is_external(tenant) && !tenant.status.has_state_in_cluster() && !has_own
+    has_reported(cache, cluster) && !has_own_keys(tenant) && !tenant.status.has_state_in_cluster() && !has_own
 }

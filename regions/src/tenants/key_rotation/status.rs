@@ -3,7 +3,7 @@
 use super::planner::{awaits_signing, end_of_grace, end_of_publication, is_confirmed, is_renewed, renewal_deadline};
 use hanse_api::fleet::TenantStoreSpec;
 use hanse_api::fleet::intent::TenantReport;
-use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::adoption::has_own_keys;
 use hanse_api::tenants::rotation::{CredentialsStatus, Rotation, RotationPhase, RotationStatus};
 use hanse_api::tenants::{VciStatus, VirtualClusterInstance};
 
@@ -11,7 +11,7 @@ use crate::cache::ManagementCache;
 
 /// Copies the state of the keys in `store` to the status of `tenant`, whose `online` must be up to date.
 pub(crate) fn observe(cache: &ManagementCache, store: &TenantStoreSpec, tenant: &mut VirtualClusterInstance) {
-    if is_external(tenant) {
+    if has_own_keys(tenant) {
         return;
     }
     let keys = &store.keys;

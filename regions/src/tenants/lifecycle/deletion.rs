@@ -14,6 +14,7 @@ use hanse_api::kinds::{
     DELETED_VIRTUAL_CLUSTERS, FINALIZER_TENANT, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::project_of_namespace;
+use hanse_api::tenants::adoption::is_released_by_deletion;
 use hanse_api::tenants::deletion::retention;
 use hanse_api::tenants::external::is_external;
 use hanse_api::tenants::{DeletedVirtualCluster, VirtualClusterInstance};
@@ -273,7 +274,7 @@ async fn record(
     tenant: &VirtualClusterInstance,
     written: &Value,
 ) -> Result<Option<DeletedVirtualCluster>, StepError> {
-    if !retention::has_run(tenant) || is_external(tenant) {
+    if !retention::has_run(tenant) || is_external(tenant) || is_released_by_deletion(tenant) {
         return Ok(None);
     }
     let (project, limits) = match project_limits(ctx, namespace).await {

@@ -89,6 +89,7 @@ impl Worker<'_> {
                 Box::pin(content.release(&cluster.release.namespace)).await;
                 cluster.delete_namespace().await
             }
+            (Change::Release, _) => self.release(cluster).await,
         }
     }
 
@@ -97,6 +98,12 @@ impl Worker<'_> {
         self.limits
             .ensure(&desired_limits(intent).ok_or(Error::WrongRuntime)?)
             .await?;
+
+        // An adopted vCluster keeps its keys.
+        if self.record.adoption.is_some() {
+            self.attempt.prepare_at = self.host.clock.mono() + PREPARE_INTERVAL;
+            return Ok(());
+        }
 
         let release = &cluster.release;
         let grant = self.grant.as_ref();

@@ -5,6 +5,7 @@
 
 mod changes;
 mod report;
+mod takeover;
 
 use super::cluster::Cluster;
 use super::host_content;
@@ -227,6 +228,10 @@ impl<'a> Worker<'a> {
             self.record = record;
             self.saved = saved.filter(|_| self.is_leader);
         }
+        if let Some(helm) = helm {
+            self.record.adoption.clone_from(&helm.adoption);
+        }
+
         let cluster = Cluster::connect(self.runtime, self.tenant, &self.record).await?;
         match desired.zip(helm).filter(|_| !self.record.removing) {
             None => self.remove(&cluster).await,
@@ -276,14 +281,20 @@ impl<'a> Worker<'a> {
         self.watches
             .get_or_insert_with(|| cluster.reader.watch(with_synced_pods));
         self.observed = cluster.reader.observe(with_synced_pods).await?;
+        if let Some(found) = &self.record.found {
+            found.recognize(&self.record.release, &mut self.observed);
+        }
         Ok(())
     }
 
     /// Deletes the vCluster. One that the servers have forgotten in a restore is only stopped, and keeps its volumes.
+    /// An adopted one is usually released instead.
     async fn remove(&mut self, cluster: &Cluster<'_>) -> Result<Next, Error> {
         let marker = forgotten_marker(&self.host.info.layout.intent_store(), self.tenant);
         let is_forgotten = self.record.forgotten || files::read_optional(&marker)?.is_some();
-        self.aim_at(if is_forgotten { Goal::Sleep } else { Goal::Remove }, "");
+        self.record.forgotten = is_forgotten;
+        let is_stopped = is_forgotten && !self.record.is_released();
+        self.aim_at(if is_stopped { Goal::Sleep } else { Goal::Remove }, "");
 
         // A vCluster that could still write would delete the tenant's objects together with their copies on the host.
         self.grant = None;
@@ -292,15 +303,16 @@ impl<'a> Worker<'a> {
         }
 
         self.record.removing = true;
-        self.record.forgotten = is_forgotten;
         self.save().await?;
         self.error.take_if(|(error, _)| !error.retryable());
         self.report(None);
 
         self.observe(cluster).await?;
         let is_uninstalled = self.attempt.last_change.is_some() || self.change_backoff.attempts() >= MAX_ATTEMPTS;
-        let stop = if is_forgotten {
+        let stop = if is_stopped {
             self.plan_sleep()
+        } else if self.record.is_released() {
+            plan::release(&self.observed)
         } else {
             plan::remove(&self.observed, is_uninstalled)
         };
@@ -311,6 +323,8 @@ impl<'a> Worker<'a> {
                 self.host.releases.remove(self.tenant).await?;
                 if is_forgotten {
                     files::remove_file(&marker)?;
+                }
+                if is_stopped {
                     tracing::warn!(
                         namespace = self.record.namespace,
                         "stopped a vCluster that is not in the restored data; save its volumes and delete its namespace"
@@ -384,7 +398,15 @@ impl<'a> Worker<'a> {
         if self.attempt.goal != Goal::Run {
             self.aim_at(Goal::Run, "");
         }
-        self.traffic.renew(intent)?;
+
+        let adopted = match helm.adoption.as_deref() {
+            Some(adoption) => Some(Box::pin(self.adopt(cluster, intent, adoption)).await?),
+            None => {
+                self.traffic.renew(intent)?;
+                None
+            }
+        };
+        let intent = adopted.as_deref().unwrap_or(intent);
 
         if self.is_leader {
             self.record
@@ -396,11 +418,12 @@ impl<'a> Worker<'a> {
         self.admit(intent, helm).await?;
 
         let state = StateValues::new(&self.record.release, intent, self.grant.as_ref())?;
+        let state = adopted.is_none().then_some(&state);
         let Some(mut rollout) = self.record.rollout.clone() else {
             return Ok(Next::Wait);
         };
-        let active = rollout.active().render(&state);
-        let candidate = rollout.candidate().map(|config| config.render(&state));
+        let active = rollout.active().render(state);
+        let candidate = rollout.candidate().map(|config| config.render(state));
         let target = candidate.as_ref().unwrap_or(&active);
         self.aim_at(Goal::Run, &target.fingerprint);
 

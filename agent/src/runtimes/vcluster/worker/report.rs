@@ -109,6 +109,7 @@ impl Worker<'_> {
                     with_remedy(&problem, "if this lasts, check the remaining objects"),
                 )
             }
+            (Goal::Remove, _) if self.record.is_released() => (in_progress, error_or("it is being released")),
             (Goal::Remove, _) => (in_progress, error_or("its release and namespace are being deleted")),
             _ if is_stopping || goal == Goal::Sleep => (in_progress, error_or("its pods are being stopped")),
             _ if self.grant.as_ref().is_some_and(StoreGrant::fenced) => (

@@ -23,7 +23,7 @@ use hanse_api::tenants::config::{TenantConfig, admission};
 use hanse_api::tenants::virtual_cluster_instance::{definition, definition_path, replace_rendered, template_name};
 use hanse_api::tenants::{
     Definition, InstanceKind, TemplateRef, VirtualClusterInstance, VirtualClusterTemplate, external, instance_metadata,
-    sleep, space,
+    sleep,
 };
 use hanse_api::validation::{self, access_key};
 use hanse_api::{Cause, json};
@@ -419,7 +419,7 @@ impl Checker<'_> {
             config.sleep.clone()
         }));
         if kind == InstanceKind::Space {
-            report.reject(space::validate(None, &instance));
+            report.reject(validation::validate_space(None, &instance));
             return report;
         }
 

@@ -73,6 +73,14 @@ impl TypedKind for Projects {
                 description: "The templates from which the project's tenant clusters may be created.",
             },
             Subresource {
+                name: "importspace",
+                kind: "ProjectImportSpace",
+                verbs: &["create"],
+                description: "Adopts the namespace `sourceSpace.name` of the cluster `sourceSpace.cluster` as the \
+                    space `sourceSpace.importName`. `status` has the plan, also in a dry run. It fails if a pod could \
+                    not be created again, unless `acceptRejectedPods` is true. It requires `update` on the cluster.",
+            },
+            Subresource {
                 name: "nodetypes",
                 kind: "ProjectNodeTypes",
                 verbs: &["get"],

@@ -39,6 +39,7 @@ impl TypedKind for Clusters {
                 description: "Creates a one-time enrolment token for the cluster's agent, in the format of vCluster \
                     Platform.",
             },
+            crate::kinds::tenants::adoption::ADOPTION_PLAN,
             Subresource {
                 name: "agentconfig",
                 kind: "ClusterAgentConfig",

@@ -59,6 +59,9 @@ pub(crate) async fn undelete_notice(backend: &Backend, vci: &VirtualClusterInsta
     if hanse_api::tenants::external::is_external(vci) {
         return Ok(Some("it is external, so its vCluster keeps running".to_owned()));
     }
+    if hanse_api::tenants::adoption::is_released_by_deletion(vci) {
+        return Ok(Some("it was adopted, so its vCluster keeps running".to_owned()));
+    }
 
     let project = project_of_namespace(vci.namespace()).unwrap_or_default();
     let values = limits::load(&backend.objects, &PROJECTS, project).await?;

@@ -22,8 +22,10 @@ pub(super) async fn admit(
 ) -> ApiResult<()> {
     let requested = new.spec.cluster_ref.namespace.clone();
     let is_settled = old.is_some_and(|old| requested.is_empty() || !old.spec.cluster_ref.namespace.is_empty());
-    // The namespace of an external tenant cluster only says where to look for it. Validation rejects an invalid name.
-    if is_settled || is_external(new) || check_label(new.name()).is_err() {
+    // The namespace of an external tenant cluster only says where to look for it. `adoption` admits an adopted one.
+    let exists = is_external(new) || new.spec.adoption.is_some();
+    // Validation rejects an invalid name.
+    if is_settled || exists || check_label(new.name()).is_err() {
         return Ok(());
     }
 

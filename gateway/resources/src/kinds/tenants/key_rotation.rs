@@ -7,7 +7,7 @@ use hanse_api::commands::{RotateCredentials, RotateEncryptionKey, next_request};
 use hanse_api::kinds::KindName;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::adoption::has_own_keys;
 use hanse_api::tenants::loss::{FIELD_CONFIRM, Refusal};
 use hanse_api::tenants::rotation::MAX_GRACE_SECONDS;
 
@@ -23,7 +23,7 @@ impl Apply<VirtualClusterInstance> for RotateEncryptionKey {
         _kind: &KindName,
         tenant: &mut VirtualClusterInstance,
     ) -> ApiResult<()> {
-        if tenant.status.has_state_in_cluster() || is_external(tenant) {
+        if tenant.status.has_state_in_cluster() || has_own_keys(tenant) {
             return reject("the tenant cluster has no key, because its state is not in Hanse's store");
         }
 
@@ -42,8 +42,8 @@ impl Apply<VirtualClusterInstance> for RotateCredentials {
         _kind: &KindName,
         tenant: &mut VirtualClusterInstance,
     ) -> ApiResult<()> {
-        if is_external(tenant) {
-            return reject("an external tenant cluster has keys of its own; use `vcluster certs rotate-ca`");
+        if has_own_keys(tenant) {
+            return reject("an external or adopted tenant cluster has keys of its own; use `vcluster certs rotate-ca`");
         }
         if self.grace_period_seconds > MAX_GRACE_SECONDS {
             return reject("spec.gracePeriodSeconds must be at most 90 days");

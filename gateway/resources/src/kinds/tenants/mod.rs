@@ -1,5 +1,6 @@
 //! Tenant clusters and spaces: their definitions, templates, sleep, upgrades and deletion.
 
+pub(crate) mod adoption;
 pub(crate) mod availability;
 pub(crate) mod deleted_virtual_cluster;
 pub(crate) mod deletion;
@@ -7,6 +8,7 @@ pub(crate) mod external_tenant;
 pub(crate) mod force_deletion;
 pub(crate) mod helm;
 mod host_namespace;
+pub(crate) mod import_space;
 mod key_rotation;
 pub(crate) mod kubernetes_version;
 pub(crate) mod sleep;

@@ -15,7 +15,7 @@ use hanse_api::kinds::{FINALIZER_SPACE, SPACE_INSTANCES, SPACE_TEMPLATES};
 use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenants::virtual_cluster_instance::definition;
 use hanse_api::tenants::{VirtualClusterInstance, VirtualClusterTemplate, space};
-use hanse_api::validation::validate_space_template;
+use hanse_api::validation::{validate_space, validate_space_template};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -103,7 +103,7 @@ impl TypedKind for SpaceInstances {
     }
 
     fn validate(old: Option<&Self::Object>, new: &Self::Object) -> Vec<Cause> {
-        space::validate(old, new)
+        validate_space(old, new)
     }
 
     async fn mutate(authz: AuthzContext<'_>, old: Option<&Self::Object>, new: &mut Self::Object) -> ApiResult<()> {
@@ -120,6 +120,7 @@ impl TypedKind for SpaceInstances {
         if !written.is_update() {
             require_limits(authz.backend, new).await?;
         }
+        super::adoption::admit(authz, &change).await?;
         quotas::admit_owner(authz, &change).await?;
         admit_grants(authz, &SPACE_INSTANCES, written).await
     }
@@ -134,10 +135,11 @@ impl TypedKind for SpaceInstances {
 
     async fn admit_delete(
         _backend: &Backend,
-        _authz: Option<AuthzContext<'_>>,
+        authz: Option<AuthzContext<'_>>,
         object: &Self::Object,
     ) -> ApiResult<DeletePlan> {
         check_deletion_protection(&SPACE_INSTANCES, &object.metadata)?;
+        super::adoption::admit_release(authz, object).await?;
         Ok(DeletePlan::default())
     }
 

@@ -22,7 +22,7 @@ use hanse_api::nodes::NodeProvider;
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenants::config::{TenantConfig, admission as config_rules};
 use hanse_api::tenants::{
-    InstanceKind, VirtualClusterInstance, cut_off, external, maintenance_window, virtual_cluster_instance as rules,
+    InstanceKind, VirtualClusterInstance, adoption, cut_off, maintenance_window, virtual_cluster_instance as rules,
 };
 use hanse_api::validation;
 use hanse_apiserver::backend::Backend;
@@ -177,6 +177,7 @@ impl TypedKind for VirtualClusterInstances {
         let Change { old, new, written } = change;
         let existing = written.is_update().then_some(old);
         crate::limits::admit_settings(authz, existing, new).await?;
+        Box::pin(super::adoption::admit(authz, &change)).await?;
 
         // Each change makes the region's concurrent write fail, so continuous ones could keep machines from release.
         let store = &old.status.store;
@@ -224,10 +225,11 @@ impl TypedKind for VirtualClusterInstances {
 
     async fn admit_delete(
         backend: &Backend,
-        _authz: Option<AuthzContext<'_>>,
+        authz: Option<AuthzContext<'_>>,
         object: &Self::Object,
     ) -> ApiResult<DeletePlan> {
         check_tenant_protection(object)?;
+        super::adoption::admit_release(authz, object).await?;
         Ok(DeletePlan {
             warnings: Vec::from_iter(undelete_notice(backend, object).await?),
             ..DeletePlan::default()
@@ -317,9 +319,9 @@ impl Apply<VirtualClusterInstance> for RevokeCredentials {
         _kind: &KindName,
         tenant: &mut VirtualClusterInstance,
     ) -> ApiResult<()> {
-        if external::is_external(tenant) {
-            let message = "the credentials of an external tenant cluster do not pass the gateway, so Hanse cannot \
-                           revoke them; recreate its service accounts";
+        if adoption::has_own_keys(tenant) {
+            let message = "the credentials of an external or adopted tenant cluster do not pass the gateway, so Hanse \
+                           cannot revoke them; recreate its service accounts";
             return Err(Box::new(Status::new(Reason::Invalid, message)));
         }
 

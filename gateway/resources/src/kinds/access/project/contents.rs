@@ -3,6 +3,7 @@
 use crate::admission::AuthzContext;
 use crate::kinds::SERVED_KINDS;
 use crate::kinds::deletion_protection::{check_deletion_protection, check_tenant_protection};
+use crate::kinds::tenants::adoption;
 use hanse_api::access::limits::UNDELETE_SECONDS;
 use hanse_api::json;
 use hanse_api::kinds::{FINALIZER_CONTENTS, InProject, KindName, PROJECTS};
@@ -118,6 +119,7 @@ async fn instance_warning(
                     InstanceKind::Tenant => check_tenant_protection(&instance)?,
                     InstanceKind::Space => check_deletion_protection(kind, &instance.metadata)?,
                 }
+                adoption::admit_release(None, &instance).await?;
             }
 
             if names.len() < MAX_NAMES_IN_WARNING {

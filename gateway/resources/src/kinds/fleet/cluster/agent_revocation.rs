@@ -11,7 +11,7 @@ use hanse_api::fleet::{AgentKey, Cluster, TenantStore, agent_key};
 use hanse_api::kinds::{DELETED_VIRTUAL_CLUSTERS, RETAINED_STORES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::ApiResult;
-use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::adoption::has_own_keys;
 use hanse_api::tenants::{DeletedVirtualCluster, VirtualClusterInstance};
 use hanse_apiserver::backend::Backend;
 use hanse_auth::authz::is_admin;
@@ -91,7 +91,7 @@ async fn tenants_with_keys_on(backend: &Backend, cluster: &str) -> ApiResult<Vec
         let key = &store.key;
         let tenants = objects.api::<VirtualClusterInstance>().local().within(&key.namespace);
         let tenant = tenants.get_readable(&key.name).await?;
-        if !tenant.is_some_and(|tenant| is_external(&tenant.object)) {
+        if !tenant.is_some_and(|tenant| has_own_keys(&tenant.object)) {
             let project = project_of_namespace(&key.namespace).unwrap_or_default();
             names.push(format!("{project}/{}", key.name));
         }
@@ -104,7 +104,7 @@ async fn tenants_with_keys_on(backend: &Backend, cluster: &str) -> ApiResult<Vec
         let Some(record) = records.get_readable(&key.name).await? else {
             continue;
         };
-        if !record.spec.instance().is_ok_and(|tenant| is_external(&tenant)) {
+        if !record.spec.instance().is_ok_and(|tenant| has_own_keys(&tenant)) {
             let project = project_of_namespace(&key.namespace).unwrap_or_default();
             names.push(format!("{project}/{} (deleted)", record.spec.name));
         }

@@ -1,0 +1,84 @@
+//! What a namespace contains, as far as that decides whether it can be adopted.
+
+use super::vcluster::{self, Release};
+use super::{AdoptionError, bindings, list};
+use crate::connected_cluster::host_namespace;
+use crate::external::SERVICE_SELECTOR;
+use hanse_api::tenants::host_namespace::is_system_namespace;
+use hanse_api::tenants::kubernetes_version::Version;
+use hanse_k8s::{ApiClient, ApiError, Selection};
+use k8s_openapi::api::core::v1::{Namespace, Service};
+use kube::ResourceExt as _;
+
+/// Start of the entries of [`Findings::privileged_bindings`] that the chart of an agent creates.
+const AGENT_BINDING: &str = "ClusterRoleBinding hanse-agent:";
+
+/// One reading of a namespace.
+pub(super) struct Findings {
+    pub(super) namespace: Namespace,
+    /// The bindings that give its service accounts rights beyond it.
+    pub(super) privileged_bindings: Vec<String>,
+    /// Its vCluster with the Kubernetes version, or why that cannot be adopted. `None` if it has no vCluster.
+    pub(super) vcluster: Option<Result<(Release, Version), String>>,
+}
+
+impl Findings {
+    pub(super) async fn read(api: &ApiClient, namespace: Namespace) -> Result<Self, ApiError> {
+        let name = namespace.name_any();
+        let mut findings = Self {
+            namespace,
+            privileged_bindings: Vec::new(),
+            vcluster: None,
+        };
+        // The contents of another owner's namespace must not choose the agent's peers.
+        if !findings.blockers().is_empty() {
+            return Ok(findings);
+        }
+
+        findings.privileged_bindings = bindings::privileged(api, &name).await?;
+
+        let services = Selection::<Service>::of(Some(&name)).labels(SERVICE_SELECTOR);
+        let is_main = |service: &Service| service.labels().get("release") == Some(&service.name_any());
+        findings.vcluster = match list(api, services, 2, is_main).await?.as_slice() {
+            [] => None,
+            [service] => Some(
+                match Box::pin(vcluster::examine(api, &name, &service.name_any())).await {
+                    Ok(found) => Ok(found),
+                    Err(AdoptionError::Refused(reason)) => Err(reason),
+                    Err(AdoptionError::Api(error)) => return Err(error),
+                },
+            ),
+            _ => Some(Err(
+                "it has several vClusters; add them as external tenant clusters".to_owned()
+            )),
+        };
+        Ok(findings)
+    }
+
+    /// Returns the reasons why the namespace cannot be adopted, each with its remedy.
+    pub(super) fn blockers(&self) -> Vec<String> {
+        let mut blockers = Vec::new();
+        let mut bindings = self.privileged_bindings.iter();
+        if is_system_namespace(&self.namespace.name_any()) || bindings.any(|it| it.starts_with(AGENT_BINDING)) {
+            blockers.push("it is a system namespace; move the workloads to another one".to_owned());
+        }
+        if self.namespace.metadata.deletion_timestamp.is_some() {
+            blockers.push("it is being deleted; choose another one".to_owned());
+        }
+        if host_namespace::owner_uid(&self.namespace).is_some() {
+            let problem = "it belongs to a tenant cluster or a space; if that is gone, remove the namespace's labels \
+                           hanse.dev/owner-*";
+            blockers.push(problem.to_owned());
+        }
+
+        match (&self.vcluster, self.privileged_bindings.first()) {
+            (Some(Err(reason)), _) => blockers.push(reason.clone()),
+            (None, Some(binding)) => blockers.push(format!(
+                "the users of a space would gain the rights of {binding}; remove its service accounts from that"
+            )),
+            // The pods of a vCluster do not get the tokens of the host's service accounts.
+            (Some(Ok(_)), _) | (None, None) => {}
+        }
+        blockers
+    }
+}

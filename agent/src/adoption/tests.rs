@@ -1,0 +1,248 @@
+//! Tests of plans, adoptions and releases against a real API server.
+
+use super::*;
+use crate::config::LimitsConfig;
+use crate::connected_cluster::host_namespace::OwnerKind;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use hanse_agent_testing::ApiServer;
+use hanse_api::tenants::adoption::AdoptionPlan;
+use hanse_api::tenants::helm_status::LABEL_SYNCED;
+use serde_json::Value;
+use std::io::Write as _;
+
+const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+const OWNER: Owner<'static> = Owner {
+    kind: OwnerKind::Space,
+    uid: "space-1",
+    cluster: "eu",
+};
+
+#[tokio::test]
+async fn namespaces_are_planned_adopted_and_released() {
+    let server = ApiServer::start().await;
+    Box::pin(plan_lists_rejected_pods_and_changes_nothing(&server.api)).await;
+    Box::pin(release_undoes_an_adoption(&server.api)).await;
+    Box::pin(only_the_checked_namespace_is_adopted(&server.api)).await;
+    Box::pin(privileged_namespaces_are_refused(&server.api)).await;
+    Box::pin(only_a_sound_release_is_adopted(&server.api)).await;
+}
+
+/// Creates a namespace, and returns what names it in an intent.
+async fn create(api: &ApiClient, name: &str, labels: Value) -> Adoption {
+    let namespace = json!({"metadata": {"name": name, "labels": labels}});
+    api.create("/api/v1/namespaces", &namespace).await.unwrap();
+    Adoption {
+        namespace_uid: api.get_metadata(&path(name)).await.unwrap().uid,
+        ..Adoption::default()
+    }
+}
+
+async fn metadata(api: &ApiClient, name: &str) -> Value {
+    api.get::<Value>(&path(name)).await.unwrap()["metadata"].take()
+}
+
+async fn plan_for(api: &ApiClient, name: &str) -> AdoptionPlan {
+    let config = LimitsConfig::default();
+    let planned = Box::pin(plan::plan(api, "eu", &config, name, format!("hanse-adoption-{name}")));
+    planned.await.unwrap()
+}
+
+fn claim<'a>(api: &'a ApiClient, namespace: &'a str, adoption: &'a Adoption) -> Claim<'a> {
+    Claim {
+        api,
+        namespace,
+        release: "",
+        owner: OWNER,
+        adoption,
+    }
+}
+
+async fn assert_refused(claim: Claim<'_>, expected: &str) {
+    let before = metadata(claim.api, claim.namespace).await;
+    let message = claim.check().await.err().map(|error| error.to_string());
+    assert!(
+        message.as_ref().is_some_and(|text| text.contains(expected)),
+        "{message:?}"
+    );
+    assert_eq!(metadata(claim.api, claim.namespace).await, before);
+}
+
+async fn plan_lists_rejected_pods_and_changes_nothing(api: &ApiClient) {
+    let adoption = create(api, "shop", json!({})).await;
+    for (name, mut spec) in [
+        ("fine", json!({"nodeName": "node-1"})),
+        ("host", json!({"hostPID": true})),
+        ("slow", json!({"terminationGracePeriodSeconds": 999_999})),
+    ] {
+        spec["containers"] = json!([{"name": "a", "image": "a"}]);
+        let pod = json!({"metadata": {"name": name}, "spec": spec});
+        api.create("/api/v1/namespaces/shop/pods", &pod).await.unwrap();
+    }
+
+    let before = metadata(api, "shop").await;
+    let plan = plan_for(api, "shop").await;
+    assert_eq!(plan.adoption, adoption);
+    assert!(plan.blockers.is_empty() && !plan.changes.is_empty(), "{plan:?}");
+    assert!(!plan.warnings.concat().contains("could not be checked"), "{plan:?}");
+
+    let [host, slow] = plan.rejected_pods.as_slice() else {
+        panic!("{plan:?}");
+    };
+    assert!(host.name == "host" && host.reason.contains("hostPID"), "{host:?}");
+    assert!(
+        slow.name == "slow" && slow.reason.starts_with("terminationGrace"),
+        "{slow:?}"
+    );
+
+    assert_eq!(metadata(api, "shop").await, before);
+    assert!(metadata(api, "hanse-adoption-shop").await["deletionTimestamp"].is_string());
+}
+
+async fn release_undoes_an_adoption(api: &ApiClient) {
+    let enforce = "pod-security.kubernetes.io/enforce";
+    for (name, labels, enforced) in [
+        ("plain", json!({"team": "a"}), "baseline"),
+        ("open", json!({enforce: "privileged"}), "baseline"),
+        ("strict", json!({enforce: "restricted"}), "restricted"),
+    ] {
+        let adoption = create(api, name, labels).await;
+        let before = metadata(api, name).await;
+        let claim = claim(api, name, &adoption);
+        let checked = claim.check().await.unwrap().unwrap();
+        claim.commit(&checked).await.unwrap();
+        assert_eq!(metadata(api, name).await["labels"][enforce], enforced);
+        assert!(claim.check().await.unwrap().is_none(), "a repeat has nothing to do");
+
+        let quotas = format!("{}/resourcequotas", path(name));
+        for quota in ["hanse-space-quota", "own"] {
+            api.create(&quotas, &json!({"metadata": {"name": quota}}))
+                .await
+                .unwrap();
+        }
+        let other = Owner { uid: "other", ..OWNER };
+        release(api, name, other).await.unwrap();
+        assert_refused(Claim { owner: other, ..claim }, "belongs to").await;
+
+        release(api, name, OWNER).await.unwrap();
+        let after = metadata(api, name).await;
+        assert_eq!(after["labels"], before["labels"], "{name}");
+        assert_eq!(after["annotations"], before["annotations"], "{name}");
+        let kept = api.list(&quotas, 10).await.unwrap();
+        assert_eq!(Vec::from_iter(kept.into_iter().map(|quota| quota.name)), ["own"]);
+    }
+}
+
+async fn only_the_checked_namespace_is_adopted(api: &ApiClient) {
+    let first = create(api, "first", json!({})).await;
+    create(api, "second", json!({})).await;
+    assert_refused(claim(api, "second", &first), "deleted or replaced").await;
+
+    // Of two owners that have checked it, one wins.
+    let winner = claim(api, "first", &first);
+    let loser = Claim {
+        owner: Owner { uid: "other", ..OWNER },
+        ..claim(api, "first", &first)
+    };
+    let checked = winner.check().await.unwrap().unwrap();
+    winner.commit(&checked).await.unwrap();
+    assert!(loser.commit(&checked).await.is_err());
+
+    // A backup tool restores the labels, but not the UID.
+    let original = metadata(api, "first").await;
+    let copy = json!({"name": "copy", "labels": original["labels"], "annotations": original["annotations"]});
+    api.create("/api/v1/namespaces", &json!({"metadata": copy}))
+        .await
+        .unwrap();
+    assert!(owned(api, "first", OWNER).await.unwrap().is_some());
+    assert!(owned(api, "copy", OWNER).await.unwrap().is_none());
+}
+
+async fn privileged_namespaces_are_refused(api: &ApiClient) {
+    assert!(plan_for(api, "default").await.blockers.concat().contains("system"));
+    assert!(
+        plan_for(api, "missing")
+            .await
+            .blockers
+            .concat()
+            .contains("does not exist")
+    );
+
+    for (role, resource) in [("quotas", "resourcequotas"), ("settings", "configmaps")] {
+        let rules = json!([{"apiGroups": [""], "resources": [resource], "verbs": ["patch"]}]);
+        let role = json!({"metadata": {"name": role}, "rules": rules});
+        api.create(&format!("{RBAC}/clusterroles"), &role).await.unwrap();
+    }
+
+    for (name, collection, role, is_refused) in [
+        ("wide", "clusterrolebindings", "settings", true),
+        ("across", "namespaces/default/rolebindings", "settings", true),
+        ("lifting", "namespaces/lifting/rolebindings", "quotas", true),
+        ("modest", "namespaces/modest/rolebindings", "settings", false),
+    ] {
+        let adoption = create(api, name, json!({})).await;
+        let binding = json!({
+            "metadata": {"name": name},
+            "roleRef": {"kind": "ClusterRole", "name": role},
+            "subjects": [{"kind": "ServiceAccount", "name": "app", "namespace": name}],
+        });
+        api.create(&format!("{RBAC}/{collection}"), &binding).await.unwrap();
+
+        if is_refused {
+            assert_refused(claim(api, name, &adoption), "would gain the rights").await;
+        } else {
+            assert!(claim(api, name, &adoption).check().await.unwrap().is_some());
+        }
+    }
+}
+
+/// Stores a revision of the release `shop` as helm does, with further or other `labels`.
+async fn store_revision(api: &ApiClient, namespace: &str, number: u32, values: Value, mut labels: Value) {
+    let revision = json!({"chart": {"metadata": {"name": "vcluster", "version": "0.30.1"}}, "config": values});
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(revision.to_string().as_bytes()).unwrap();
+    let data = json!({"release": STANDARD.encode(encoder.finish().unwrap())});
+
+    labels["owner"] = "helm".into();
+    labels["name"] = "shop".into();
+    labels["version"] = number.to_string().into();
+    let secret = json!({"metadata": {"name": format!("shop.v{number}"), "labels": labels}, "stringData": data});
+    api.create(&format!("{}/secrets", path(namespace)), &secret)
+        .await
+        .unwrap();
+}
+
+async fn only_a_sound_release_is_adopted(api: &ApiClient) {
+    let adoption = create(api, "team", json!({})).await;
+    let labels = json!({"app": "vcluster", "release": "shop"});
+    let service = json!({"metadata": {"name": "shop", "labels": labels}, "spec": {"ports": [{"port": 443}]}});
+    api.create("/api/v1/namespaces/team/services", &service).await.unwrap();
+    assert_refused(claim(api, "team", &adoption), "no deployed Helm release").await;
+
+    let deployed = json!({"status": "deployed"});
+    let forged = json!({"status": "deployed", LABEL_SYNCED: "shop"});
+    for (number, values, labels, expected) in [
+        (
+            9,
+            json!({"privateNodes": {"enabled": true}}),
+            deployed.clone(),
+            "sets privateNodes.enabled",
+        ),
+        (10, json!({"kept": 10}), deployed, "is not running"),
+        (11, json!({}), json!({"status": "pending-upgrade"}), "is not deployed"),
+    ] {
+        store_revision(api, "team", number, values, labels).await;
+        assert_refused(claim(api, "team", &adoption), expected).await;
+    }
+
+    let found = read_release(api, "team", "shop").await.unwrap();
+    assert_eq!(
+        (found.chart_version.as_str(), found.values),
+        ("0.30.1", json!({"kept": 10}))
+    );
+
+    store_revision(api, "team", 12, json!({}), forged).await;
+    assert_refused(claim(api, "team", &adoption), "poses as a revision").await;
+}
