@@ -1,5 +1,6 @@
 //! Commands for tenant clusters, spaces and templates.
 
+mod adopt;
 mod availability;
 pub(crate) mod connect;
 pub(crate) mod create;

@@ -1,5 +1,6 @@
 //! `hanse space`: manages spaces.
 
+use super::adopt::{AdoptArgs, adopt};
 use super::connect::{ContextOptions, add_context};
 use super::definition::{DefinitionArgs, explain_refusal, parse_assignment};
 use super::delete::remove_tenant_contexts;
@@ -19,6 +20,7 @@ use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
 use hanse_api::kinds::{FINALIZER_SPACE, SPACE_INSTANCES};
 use hanse_api::meta::Object;
+use hanse_api::tenants::adoption::is_released_by_deletion;
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::sleep::annotations::{FORCE, FORCE_DURATION, SLEEP_AFTER};
 use hanse_api::tenants::virtual_cluster_instance::host;
@@ -37,6 +39,16 @@ const KIND: InstanceKind = InstanceKind::Space;
 pub(crate) enum SpaceCommand {
     /// Create a space and wait until it is ready
     Create(Box<CreateArgs>),
+    /// Take over an existing namespace, without restarting its pods (administrators of its cluster only)
+    ///
+    /// Deleting the space releases the namespace, whose workloads keep running.
+    Adopt {
+        #[command(flatten)]
+        adoption: AdoptArgs,
+        /// Template to use (see `hanse space templates`)
+        #[arg(short, long, value_name = "NAME")]
+        template: Option<String>,
+    },
     /// List spaces
     #[command(visible_alias = "ls")]
     List {
@@ -83,6 +95,8 @@ pub(crate) enum SpaceCommand {
         wait: WaitArgs,
     },
     /// Delete a space with its namespace and everything in it; this cannot be undone
+    ///
+    /// An adopted namespace is released instead, unless it was adopted with --delete-with-namespace.
     Delete(DeleteArgs),
 }
 
@@ -182,6 +196,7 @@ pub(crate) async fn space(app: &App, command: &SpaceCommand) -> Result<()> {
     let management = &app.management()?;
     match command {
         SpaceCommand::Create(args) => create(app, management, args).await,
+        SpaceCommand::Adopt { adoption, template } => adopt(app, KIND, adoption, template.as_deref()).await,
         SpaceCommand::List { project, output } => list(app, management, project.project(), output.output).await,
         SpaceCommand::Get { space, output } => {
             let space = space.instance(management).require().await?;
@@ -335,7 +350,11 @@ async fn delete(app: &App, management: &ManagementClient, args: &DeleteArgs) -> 
     let name = &args.space.name;
     let space = instance.require().await?;
 
-    let warning = format!("this deletes space {name} with all its objects, pods and volumes; it cannot be restored");
+    let warning = if is_released_by_deletion(&space) {
+        format!("this deletes space {name}; its namespace was adopted, so it keeps running without Hanse's limits")
+    } else {
+        format!("this deletes space {name} with all its objects, pods and volumes; it cannot be restored")
+    };
     args.confirm.ask(app, &warning, "space", name)?;
 
     instance.api().delete(name).await?;

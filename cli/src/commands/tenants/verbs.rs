@@ -1,14 +1,15 @@
 //! `hanse tenant`: the commands for tenant clusters. The everyday ones also work without the noun.
 
 use super::{
-    availability, connect, create, credentials, delete, list, logs, move_tenant, revoke_credentials, share, sleep,
-    unblock, undelete, update, upgrade,
+    adopt, availability, connect, create, credentials, delete, list, logs, move_tenant, revoke_credentials, share,
+    sleep, unblock, undelete, update, upgrade,
 };
 use crate::app::App;
 use crate::commands::access::token;
 use crate::commands::block_on;
 use crate::flags::KubeconfigArgs;
 use clap::Subcommand;
+use hanse_api::tenants::InstanceKind;
 use hanse_local::error::Result;
 
 /// The subcommands of `tenant`.
@@ -16,6 +17,11 @@ use hanse_local::error::Result;
 pub(crate) enum TenantCommand {
     #[command(flatten)]
     Everyday(TenantVerb),
+    /// Take over a vCluster that helm has installed, without restarting it (administrators of its cluster only)
+    ///
+    /// It keeps its release, values, CA, version and volumes, and stays on its cluster. Deleting the tenant cluster
+    /// releases the vCluster, which keeps running.
+    Adopt(adopt::AdoptArgs),
     /// Show whether a tenant cluster was up: its availability in each month, and its outages with their causes
     ///
     /// Sleep, and time in which no server could observe it, count as neither up nor down. This does not wake it.
@@ -89,6 +95,7 @@ pub(crate) enum TenantVerb {
 pub(crate) fn run(app: &App, command: TenantCommand) -> Result<()> {
     let verb = match command {
         TenantCommand::Everyday(verb) => verb,
+        TenantCommand::Adopt(args) => return block_on(adopt::adopt(app, InstanceKind::Tenant, &args, None)),
         TenantCommand::Availability(args) => return block_on(availability::show(app, &args)),
         TenantCommand::Versions(args) => return block_on(upgrade::versions(app, &args)),
         TenantCommand::Unblock(args) => return block_on(unblock::run(app, &args)),
