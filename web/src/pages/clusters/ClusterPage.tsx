@@ -20,6 +20,7 @@ import { InstalledApps } from '../apps/InstalledApps';
 import { SpaceTable } from '../spaces/SpaceTable';
 import { TenantTable } from '../tenants/TenantTable';
 import { ClusterMenuItems } from './actions';
+import { AdoptDialog } from './AdoptDialog';
 import {
   clusterState,
   connectedSince,
@@ -95,6 +96,7 @@ function Loaded({ cluster }: { cluster: Cluster }) {
           { id: 'settings', label: 'Settings', content: <Settings cluster={cluster} /> },
         ]}
       />
+      {params.adopt && <AdoptDialog cluster={cluster} onClose={() => update({ adopt: undefined })} />}
       {params.enrol && <EnrolDialog cluster={cluster} onClose={() => update({ enrol: undefined })} />}
     </Page>
   );

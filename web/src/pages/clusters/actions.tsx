@@ -1,5 +1,5 @@
 import { Menu } from '@mantine/core';
-import { Ban, CircleCheck, KeyRound, ShieldOff, Trash2 } from 'lucide-react';
+import { Ban, CircleCheck, Import, KeyRound, ShieldOff, Trash2 } from 'lucide-react';
 import { CLUSTERS, objectPath, type Cluster } from '@/api/resources';
 import { patch, remove, write } from '@/api/write';
 import { ActionMenuItem } from '@/components/actions';
@@ -83,6 +83,15 @@ export function ClusterMenuItems({ cluster, tenants = 0, onDeleted }: ClusterMen
       <ActionMenuItem icon={KeyRound} requires={may('create', 'enrolmenttoken')} onClick={() => go(enrolPath(name))}>
         Enrol agent
       </ActionMenuItem>
+      {isKubernetes(cluster) && (
+        <ActionMenuItem
+          icon={Import}
+          requires={may('update')}
+          onClick={() => go(withSearch(paths.cluster(name), { adopt: 'true' }))}
+        >
+          Adopt a vCluster or namespace
+        </ActionMenuItem>
+      )}
       <ActionMenuItem
         icon={cordoned ? CircleCheck : Ban}
         requires={may('patch')}

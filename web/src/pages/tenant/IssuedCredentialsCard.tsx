@@ -10,7 +10,7 @@ import { tenantAction, tenantCommand, terminatingReason } from './tenant';
 
 /** The cut-off time of the service account tokens and client certificates that a tenant cluster issues. */
 export function IssuedCredentialsCard({ tenant }: { tenant: Tenant }) {
-  if (tenant.spec?.external) return null;
+  if (tenant.spec?.external || tenant.spec?.adoption) return null;
 
   const { notBefore, reason, formerHolders = [] } = tenant.status?.issuedCredentials ?? {};
   const facts: Fact[] = [['Revoked', notBefore ? `All from before ${formatTime(notBefore)}` : 'None']];

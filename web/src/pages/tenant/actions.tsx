@@ -61,6 +61,10 @@ export function confirmDeleteTenant(tenant: Tenant, onDeleted?: () => void): voi
 }
 
 function deletionEffect(tenant: Tenant) {
+  const adoption = tenant.spec?.adoption;
+  if (adoption && adoption.deletionPolicy !== 'Delete') {
+    return 'Its namespace was adopted, so it is released. Everything in it keeps running, without the limits of Hanse.';
+  }
   if (isSpace(tenant)) return 'Its namespace is deleted with everything in it. This cannot be undone.';
   if (isExternal(tenant)) return 'Access through Hanse ends. The vCluster keeps running, with all of its data.';
   return <DeletionEffect tenant={tenant} />;
