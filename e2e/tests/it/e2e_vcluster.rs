@@ -1,6 +1,7 @@
 //! Tests the unmodified `vcluster` CLI against an installation, as an administrator and as a project member.
 
 mod admission_policy;
+mod adoption;
 mod agent_replicas;
 mod apps;
 mod cluster_loss;
