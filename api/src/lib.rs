@@ -40,6 +40,7 @@ pub mod kinds;
 pub mod meta;
 pub mod nodes;
 pub mod ownership;
+pub mod prometheus_text;
 pub mod quantity;
 pub mod requests;
 pub mod schema;

@@ -3,6 +3,7 @@
 //! Crates such as `prometheus-parse` copy every series and its labels, whereas this parser allocates only per device.
 
 use hanse_api::nodes::capacity::{GpuSample, MAX_GPU_MEMORY_MIB};
+use hanse_api::prometheus_text::read_series;
 use std::collections::BTreeMap;
 
 /// Utilization of a whole GPU in percent. For a MIG instance, it is absent or always 0.
@@ -35,18 +36,8 @@ struct Series<'a> {
     value: f64,
 }
 
-/// Splits `text` at the quote that ends a label value.
-fn label_value(text: &str) -> Option<(&str, &str)> {
-    let mut is_escaped = false;
-    text.split_once(|c| {
-        let is_end = c == '"' && !is_escaped;
-        is_escaped = c == '\\' && !is_escaped;
-        is_end
-    })
-}
-
 fn series(line: &str) -> Option<Series<'_>> {
-    let (name, mut rest) = line.split_once('{')?;
+    let (name, rest) = line.split_once('{')?;
     if ![UTILIZATION, ENGINE_ACTIVE, MEMORY].contains(&name) {
         return None;
     }
@@ -54,9 +45,7 @@ fn series(line: &str) -> Option<Series<'_>> {
     let mut gpu = None;
     let mut instance = None;
     let mut slices = SLICES;
-    while !rest.starts_with('}') {
-        let (key, quoted) = rest.split_once("=\"")?;
-        let (value, after) = label_value(quoted)?;
+    let value = read_series(rest, |key, value| {
         match key {
             _ if value.is_empty() => {}
             "gpu" => gpu = value.parse().ok(),
@@ -67,15 +56,15 @@ fn series(line: &str) -> Option<Series<'_>> {
             }
             _ => {}
         }
-        rest = after.trim_start_matches([',', ' ']);
-    }
+        Some(())
+    })?;
 
     Some(Series {
         name,
         gpu: gpu?,
         instance,
         slices,
-        value: rest.strip_prefix('}')?.split_whitespace().next()?.parse().ok()?,
+        value,
     })
 }
 
