@@ -530,6 +530,10 @@ impl Agent {
         agent.spawn_rotation();
         crate::apps::start(&agent.host, config.kubernetes.is_some());
         crate::spaces::start(&config.cluster, &agent.host);
+        if let Some(access) = kubernetes {
+            let applied = agent.applied.clone();
+            crate::http_traffic::start(&config.cluster, access, &agent.host, applied, &agent.metrics_registry);
+        }
         Ok(agent)
     }
 

@@ -4,10 +4,12 @@
 //! The doc comments of the fields are the text of `docs/reference/configuration.md`. `cargo xtask api-docs` updates it.
 
 mod helm;
+mod http_traffic;
 mod limits;
 mod pod;
 
 pub use helm::HelmConfig;
+pub use http_traffic::HttpTrafficConfig;
 pub use limits::{AllowList, Feature, LimitsConfig, ObjectLimit};
 pub use pod::PodConfig;
 
@@ -133,10 +135,14 @@ pub struct KubernetesConfig {
     /// Limits of every vCluster and space.
     #[serde(default, skip_serializing_if = "hanse_api::meta::is_default")]
     pub limits: LimitsConfig,
+    /// How the agent learns of [HTTP requests](docs/guides/sleep.md#http-traffic) to vClusters and spaces.
+    #[serde(default, skip_serializing_if = "hanse_api::meta::is_default")]
+    pub http_traffic: HttpTrafficConfig,
 }
 
 impl KubernetesConfig {
     fn validate(&self, errors: &mut ConfigErrors) {
+        self.http_traffic.validate(errors);
         if self.in_cluster {
             let message = "cannot be combined with kubernetes.kubeconfig or kubernetes.context";
             errors.require(

@@ -16,6 +16,7 @@
 //! - [`proxy`]: traffic to and from the API servers of tenants and of the connected cluster.
 //! - [`connected_cluster`]: the namespaces that the agent owns in the connected cluster, and their limits.
 //! - `spaces`: the roles, sleep and contents of the namespaces of spaces.
+//! - `http_traffic`: makes requests through Ingresses and HTTPRoutes keep vClusters and spaces awake, and wake them.
 //! - [`metrics`]: what the agent exports to Prometheus.
 //! - [`paths`], [`files`], [`error`]: the data directory, file helpers and error types.
 //!
@@ -32,6 +33,7 @@ pub mod executor;
 pub mod external;
 pub mod files;
 pub mod helm;
+mod http_traffic;
 pub mod identity;
 pub mod intent_store;
 pub mod isolation;

@@ -121,6 +121,30 @@ impl StoreServiceMetrics {
     }
 }
 
+/// Metrics of the HTTP traffic of vClusters and spaces.
+pub(crate) struct HttpTrafficMetrics {
+    pub(crate) requests: IntCounterVec,
+    pub(crate) scrape_failures: IntCounter,
+}
+
+impl HttpTrafficMetrics {
+    pub(crate) fn new(registry: &Registry) -> Self {
+        let requests = metrics::counter_vec(
+            "hanse_agent_sleeping_site_requests_total",
+            "Number of HTTP requests that the agent has answered for a sleeping or starting vCluster or space.",
+            &["answer"],
+        );
+        let scrape_failures = metrics::counter(
+            "hanse_agent_ingress_scrape_failures_total",
+            "Number of times that the metrics of an ingress controller could not be read.",
+        );
+        Self {
+            requests: register(registry, requests),
+            scrape_failures: register(registry, scrape_failures),
+        }
+    }
+}
+
 /// Returns the gauges of the control planes on this host, whichever runtime runs them. Only the leader counts
 /// them, so that sums over replicas are right.
 pub(crate) fn tenant_families(reports: &[TenantReport], is_leader: bool) -> Vec<MetricFamily> {

@@ -23,6 +23,7 @@
 //! - [`ownership`]: owner references and cascading deletion.
 //! - [`schema`]: the schemas of the types. [`compatibility`]: the fields of vCluster Platform that have no effect.
 //! - [`duration`], [`quantity`], [`semver`], [`yaml`]: parsers. [`suggest`]: corrections of misspelled names.
+//! - [`prometheus_text`]: reads the metrics of other programs.
 //! - [`meta`], [`status`], [`time`], [`name`], [`audit`]: basic types, re-exported from `hanse-meta`.
 
 pub mod access;

@@ -16,6 +16,7 @@
 //! - `revocations`: tells the caller what a write that reduces access has not reached.
 //! - `proxy`: requests to other API servers. The upstream request is rebuilt from allowed parts only.
 //! - `sleep`: the sleep state and the activity of tenant clusters, and waking them for a request.
+//! - `http_traffic`: does the same for the requests to their sites, which agents pass on.
 //! - `top`: counts the load on each tenant cluster during the last hour.
 //! - `secret_sync`: streams project secrets to tenant clusters; `gzip`: response compression.
 //! - `app_calls`: gives agents the jobs of apps, and records their results.
@@ -38,6 +39,7 @@ mod gateway;
 mod gzip;
 mod handlers;
 mod host_connection;
+mod http_traffic;
 mod keyring;
 mod layers;
 mod limits;

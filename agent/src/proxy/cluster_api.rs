@@ -256,6 +256,7 @@ mod tests {
         let config = KubernetesConfig {
             store_service: None,
             limits: crate::config::LimitsConfig::default(),
+            http_traffic: crate::config::HttpTrafficConfig::default(),
             kubeconfig: Some(kubeconfig),
             in_cluster: false,
             context: None,

@@ -33,7 +33,9 @@ use crate::replica::records::Records;
 use crate::replica::self_upgrade::SelfUpgrade;
 use crate::store::key_space::KeySpace;
 use futures::stream::BoxStream;
-use hanse_api::fleet::intent::{AppTask, ApplyResult, Renewal, SpaceIntent, SpaceReport, TenantIntent, TenantReport};
+use hanse_api::fleet::intent::{
+    AppTask, ApplyResult, HttpReport, Renewal, SpaceIntent, SpaceReport, TenantIntent, TenantReport,
+};
 use hanse_api::nodes::addons::AddonHealth;
 use hanse_base::BoxError;
 use hanse_base::backoff::Backoff;
@@ -210,6 +212,8 @@ pub struct StatusCache {
     reports: Mutex<BTreeMap<String, TenantReport>>,
     /// The reports of spaces, by UID. `None` unless the agent can manage spaces.
     spaces: parking_lot::Mutex<Option<BTreeMap<String, SpaceReport>>>,
+    /// The HTTP traffic of vClusters and spaces, by UID. It may be known before they have a report.
+    http: parking_lot::Mutex<BTreeMap<String, HttpReport>>,
     changed: watch::Sender<u64>,
 }
 
@@ -218,6 +222,7 @@ impl Default for StatusCache {
         Self {
             reports: Mutex::default(),
             spaces: parking_lot::Mutex::default(),
+            http: parking_lot::Mutex::default(),
             changed: watch::Sender::new(0),
         }
     }
@@ -301,6 +306,19 @@ impl StatusCache {
         }
     }
 
+    /// Stores what the agent sees of the HTTP requests to the vCluster or the space with this `uid`.
+    pub(crate) fn set_http(&self, uid: &str, report: &HttpReport) {
+        let previous = self.http.lock().insert(uid.to_owned(), report.clone());
+        if previous.as_ref() != Some(report) {
+            self.changed.send_modify(|n| *n += 1);
+        }
+    }
+
+    /// Forgets the HTTP traffic of all other vClusters and spaces than `uids`.
+    pub(crate) fn retain_http(&self, uids: &BTreeSet<String>) {
+        self.http.lock().retain(|uid, _| uids.contains(uid));
+    }
+
     /// Removes the report of `tenant`.
     pub fn remove(&self, tenant: &str) {
         if self.lock().remove(tenant).is_some() {
@@ -316,7 +334,11 @@ impl StatusCache {
 
     /// Returns the reports of spaces, or `None` if the agent cannot manage any.
     pub fn spaces(&self) -> Option<Vec<SpaceReport>> {
-        Some(self.spaces.lock().as_ref()?.values().cloned().collect())
+        let mut reports: Vec<SpaceReport> = self.spaces.lock().as_ref()?.values().cloned().collect();
+        for report in &mut reports {
+            report.http = self.http.lock().get(&report.space).cloned();
+        }
+        Some(reports)
     }
 
     /// Returns true if `tenant` has a report.
@@ -326,7 +348,11 @@ impl StatusCache {
 
     /// Returns all reports.
     pub fn all(&self) -> Vec<TenantReport> {
-        self.lock().values().cloned().collect()
+        let mut reports: Vec<TenantReport> = self.lock().values().cloned().collect();
+        for report in &mut reports {
+            report.http = self.http.lock().get(&report.tenant).cloned();
+        }
+        reports
     }
 
     /// Subscribes to a counter that increases whenever a report changes.

@@ -3,6 +3,7 @@
 
 mod adoption;
 mod helm;
+mod http_traffic;
 mod pki;
 mod pod;
 mod regional;
@@ -22,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use adoption::{Adoption, DeletionPolicy};
 pub use hanse_meta::KeyPair;
 pub use helm::{BackingStore, ChartRef, HelmConfig, HelmIntent, Runtime};
+pub use http_traffic::{HttpCounting, HttpReport};
 pub use pki::{Authority, TenantPki};
 pub use pod::{ControlPlaneSize, PodOffer};
 pub use regional::{RegionalPosition, RegionalScope};
@@ -452,6 +454,9 @@ pub struct TenantReport {
     /// Names the object of the tenant that blocks a repair or new pods, and says what it blocks. Empty if none does.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub obstacle: String,
+    /// What the agent sees of the HTTP requests to a vCluster. `None` until it has looked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub http: Option<HttpReport>,
     /// Result of the last attempt to apply the objects of [`TenantIntent::objects_digest`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<ApplyResult>,

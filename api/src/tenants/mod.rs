@@ -15,6 +15,7 @@ pub mod helm_status;
 pub mod home;
 pub mod host_name;
 pub mod host_namespace;
+pub mod http_traffic;
 pub mod idle;
 pub(crate) mod instance_kind;
 pub mod instance_metadata;

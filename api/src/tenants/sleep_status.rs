@@ -109,6 +109,19 @@ pub struct ActivityInfo {
     /// Subresource.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub subresource: String,
+    /// True for a request through an Ingress or an HTTPRoute. The other fields are then empty.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub http: bool,
+}
+
+impl ActivityInfo {
+    /// Returns the record of a request through an Ingress or an HTTPRoute.
+    pub fn of_http() -> Self {
+        Self {
+            http: true,
+            ..Self::default()
+        }
+    }
 }
 
 /// The end of a sleep.
@@ -137,6 +150,8 @@ pub enum WakeCause {
     Manual,
     /// The wake schedule.
     Schedule,
+    /// A request through an Ingress or an HTTPRoute.
+    Http,
 }
 
 /// Time asleep on each of the last 31 days at most.

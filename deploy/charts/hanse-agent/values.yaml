@@ -73,6 +73,9 @@ networkPolicy:
   enabled: true
   # Peers that may connect to the metrics port. Defaults to all pods outside tenant clusters and spaces.
   metricsFrom: []
+  # Ingress controllers that may send the agent the requests for sleeping vClusters and spaces. It has the same default,
+  # which may not include pods on the host's network.
+  httpFrom: []
   # Egress rules. Without any, outgoing connections are not limited.
   egress: []
 

@@ -186,6 +186,7 @@ async fn hold_or_wake(
     }
 
     let waker = tracked.activity.clone().map(|activity| WakeRequest {
+        cause: sleep::WakeCause::Request,
         user: request.client.user.to_owned(),
         user_agent: request.client.user_agent.to_owned(),
         client: client_digest(key, request.client),

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A request that may wake a tenant cluster.
 pub(crate) struct WakeRequest {
+    pub(crate) cause: WakeCause,
     pub(crate) user: String,
     pub(crate) user_agent: String,
     /// Digest of the client.
@@ -104,7 +105,7 @@ impl SleepTracker {
             user_agent: &request.user_agent,
         };
         let now = self.clock.wall();
-        let wake = client.wake(WakeCause::Request, now);
+        let wake = client.wake(request.cause, now);
         home::submit(&mut vci, group, TenantRequest::Wake(wake));
         let info = Some(Box::new(request.activity.clone()));
         home::submit(&mut vci, group, TenantRequest::Activity { time: now, info });

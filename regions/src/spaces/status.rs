@@ -4,9 +4,11 @@ use hanse_api::fleet::Cluster;
 use hanse_api::fleet::intent::{MAX_SPACES, SpaceIntent, SpaceReport, SpaceState};
 use hanse_api::fleet::placement::Rules;
 use hanse_api::name::project_of_namespace;
+use hanse_api::tenants::config::TenantConfig;
+use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::sleep::{REASON_FALLING_ASLEEP, REASON_SLEEPING, SleepTransition, describe_sleep};
 use hanse_api::tenants::space::{INITIALIZED, has_condition};
-use hanse_api::tenants::{Phase, VirtualClusterInstance};
+use hanse_api::tenants::{Phase, VirtualClusterInstance, http_traffic};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::ObjectRef;
 
@@ -206,7 +208,14 @@ pub(super) fn observe(cache: &ManagementCache, space: &mut VirtualClusterInstanc
         None => space.status.conditions.unset(OBJECTS_PRUNED),
     }
     observe_quota(space, &intent, now);
+    observe_http_traffic(cache, space, now);
     summarize(space, phase, reason, message, now);
+}
+
+fn observe_http_traffic(cache: &ManagementCache, space: &mut VirtualClusterInstance, now: Timestamp) {
+    let policy = IdlePolicy::of(space, &TenantConfig::default());
+    let http = report(cache, space).and_then(|report| report.http.as_ref());
+    http_traffic::observe(space, &policy, http, now);
 }
 
 fn observe_quota(space: &mut VirtualClusterInstance, intent: &SpaceIntent, now: Timestamp) {

@@ -65,6 +65,7 @@ impl Scenario {
             space: intent.space,
             state,
             message: String::new(),
+            http: None,
             objects: Some(ApplyResult {
                 digest: intent.objects_digest,
                 error: objects_error.to_owned(),

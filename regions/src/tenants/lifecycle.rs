@@ -29,8 +29,9 @@ use hanse_api::fleet::{StoreLimits, TenantStore};
 use hanse_api::kinds::TENANT_STORES;
 use hanse_api::name::project_namespace;
 use hanse_api::tenants::external::is_external;
+use hanse_api::tenants::idle::IdlePolicy;
 use hanse_api::tenants::virtual_cluster_instance::store_limits;
-use hanse_api::tenants::{VirtualClusterInstance, home};
+use hanse_api::tenants::{VirtualClusterInstance, home, http_traffic};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{
     CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, TENANT_RESYNC_INTERVAL,
@@ -372,6 +373,7 @@ fn compute_status(
     let direct_url = cache.domain_of(object_ref).map(|domain| domain.url(&spec.tenant));
     tenant.status.direct_url = direct_url.unwrap_or_default();
     observed.extend(super::settings::observe(config, tenant, report));
+    observe_http_traffic(cache, object_ref, tenant, &store.object, now);
 
     match limits_condition(store_limits(tenant), spec.limits).filter(|_| !is_external(tenant)) {
         Some(condition) => observed.push(condition),
@@ -411,6 +413,23 @@ fn compute_status(
 
     super::key_rotation::observe(cache, spec, tenant);
     crate::placement::status::observe(cache, spec, report, now, &mut tenant.status);
+}
+
+/// Updates the condition about HTTP requests. Unlike the others, it also follows the report of a sleeping vCluster.
+fn observe_http_traffic(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    tenant: &mut VirtualClusterInstance,
+    store: &TenantStore,
+    now: Timestamp,
+) {
+    if tenant.status.helm.is_none() {
+        return;
+    }
+
+    let policy = IdlePolicy::of(tenant, cache.config(object_ref));
+    let report = cache.report_of(&store.spec, &store.spec.cluster);
+    http_traffic::observe(tenant, &policy, report.and_then(|report| report.http.as_ref()), now);
 }
 
 fn synced_condition(

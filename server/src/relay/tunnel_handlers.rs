@@ -1,6 +1,7 @@
 //! Handlers for requests that arrive over the tunnel: observations, tenants' store calls, agent enrolment and server
 //! joins.
 
+mod http_traffic;
 mod quota;
 
 use super::agent_budget::AgentBudgets;
@@ -18,6 +19,7 @@ use hanse_api::kinds::AGENT_KEYS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::InstanceKind;
 use hanse_api::tenants::config::objects as tenant_objects;
+use hanse_api::tenants::http_traffic::HTTP_CALL_PATH;
 use hanse_api::tenants::secret_sync::{FOLLOW_SECRETS_PATH, MAX_REQUEST_BYTES, SecretSyncRequest};
 use hanse_base::BoxError;
 use hanse_base::clock::SharedClock;
@@ -84,6 +86,7 @@ impl TunnelHandlers {
             FOLLOW_SECRETS_PATH,
             ALLOTMENT_PATH,
             REQUESTS_PATH,
+            HTTP_CALL_PATH,
             tenant_objects::GET_OBJECTS_PATH,
         ]
         .contains(&head.path.as_str());
@@ -347,6 +350,10 @@ impl ServerEvents for TunnelHandlers {
             return Box::pin(quota::serve(self, cluster, head, body))
                 .await
                 .unwrap_or_else(empty_response);
+        }
+        if head.path == HTTP_CALL_PATH {
+            let (Ok(status) | Err(status)) = Box::pin(http_traffic::serve(self, cluster, head, body)).await;
+            return empty_response(status);
         }
         if head.path == tenant_objects::GET_OBJECTS_PATH {
             return self.get_objects(cluster, &head.tenant, body).await;

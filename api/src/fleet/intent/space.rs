@@ -1,7 +1,7 @@
 //! Desired and observed state of a space.
 
 use super::adoption::Adoption;
-use super::{ApplyResult, CONFIG_DIGEST_LENGTH};
+use super::{ApplyResult, CONFIG_DIGEST_LENGTH, HttpReport};
 use crate::access::quota::Amounts;
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
@@ -76,6 +76,9 @@ pub struct SpaceReport {
     /// Description of what is pending or has failed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
+    /// What the agent sees of the HTTP requests to it. `None` until it has looked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub http: Option<HttpReport>,
     /// Result of the last attempt to apply the objects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<ApplyResult>,

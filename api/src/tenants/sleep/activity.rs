@@ -1,8 +1,8 @@
 //! Which requests count as activity, and how often activity is recorded. Only such a request wakes a tenant cluster.
 
 use super::annotations::{
-    IGNORE_ACTIVE_CONNECTIONS, IGNORE_ALL, IGNORE_GROUPS, IGNORE_RESOURCE_NAMES, IGNORE_RESOURCE_VERBS,
-    IGNORE_RESOURCES, IGNORE_USER_AGENTS, IGNORE_VERBS,
+    DISABLE_INGRESS_WAKEUP, DISABLE_METRICS_TRACKING, IGNORE_ACTIVE_CONNECTIONS, IGNORE_ALL, IGNORE_GROUPS,
+    IGNORE_INGRESSES, IGNORE_RESOURCE_NAMES, IGNORE_RESOURCE_VERBS, IGNORE_RESOURCES, IGNORE_USER_AGENTS, IGNORE_VERBS,
 };
 use super::state::Client;
 use super::{bounded, digest};
@@ -70,6 +70,7 @@ impl Request<'_> {
                 self.resource
             }),
             subresource: bounded(self.subresource),
+            http: false,
         }
     }
 
@@ -85,6 +86,9 @@ pub struct ActivityFilter {
     /// True if open sessions do not keep the tenant cluster awake.
     pub ignores_sessions: bool,
     ignores_all: bool,
+    ignores_ingresses: bool,
+    disables_ingress_wakeup: bool,
+    disables_metrics_tracking: bool,
     groups: Vec<String>,
     verbs: Vec<String>,
     resources: Vec<String>,
@@ -106,6 +110,9 @@ impl ActivityFilter {
         Self {
             ignores_sessions: text(IGNORE_ACTIVE_CONNECTIONS) == "true",
             ignores_all: text(IGNORE_ALL) == "true",
+            ignores_ingresses: text(IGNORE_INGRESSES) == "true",
+            disables_ingress_wakeup: text(DISABLE_INGRESS_WAKEUP) == "true",
+            disables_metrics_tracking: text(DISABLE_METRICS_TRACKING) == "true",
             groups: list(IGNORE_GROUPS),
             verbs: list(IGNORE_VERBS),
             resources: list(IGNORE_RESOURCES),
@@ -123,10 +130,6 @@ impl ActivityFilter {
                 request.is_for(resource.trim()) && values.split_whitespace().any(|listed| listed == value)
             })
         };
-        let is_user_agent = |pattern: &String| match pattern.strip_suffix('*') {
-            Some(prefix) => request.client.user_agent.starts_with(prefix),
-            None => request.client.user_agent == pattern.as_str(),
-        };
         let is_ignored = self.ignores_all
             || request.verb == "watch"
             || request.is_probe()
@@ -135,8 +138,34 @@ impl ActivityFilter {
             || self.resources.iter().any(|resource| request.is_for(resource))
             || has_rule(&self.resource_verbs, request.verb)
             || has_rule(&self.resource_names, request.name)
-            || self.user_agents.iter().any(is_user_agent);
+            || self.ignores_user_agent(request.client.user_agent);
         !is_ignored
+    }
+
+    pub(crate) fn ignores_user_agent(&self, user_agent: &str) -> bool {
+        self.user_agents.iter().any(|pattern| match pattern.strip_suffix('*') {
+            Some(prefix) => user_agent.starts_with(prefix),
+            None => user_agent == pattern.as_str(),
+        })
+    }
+
+    pub(crate) const fn has_user_agents(&self) -> bool {
+        !self.user_agents.is_empty()
+    }
+
+    /// Returns true if requests through an Ingress or an HTTPRoute have no effect.
+    pub(crate) const fn ignores_http(&self) -> bool {
+        self.ignores_all || self.ignores_ingresses
+    }
+
+    /// Returns true if those requests keep the tenant cluster awake.
+    pub(crate) const fn counts_http(&self) -> bool {
+        !self.ignores_http() && !self.disables_metrics_tracking
+    }
+
+    /// Returns true if they wake it.
+    pub(crate) const fn wakes_on_http(&self) -> bool {
+        !self.ignores_http() && !self.disables_ingress_wakeup
     }
 }
 

@@ -2,9 +2,10 @@
 
 use super::activity::list_items;
 use super::annotations::{
-    DELETE_AFTER, FORCE, FORCE_DURATION, IGNORE_ACTIVE_CONNECTIONS, IGNORE_ALL, IGNORE_GROUPS, IGNORE_RESOURCE_NAMES,
-    IGNORE_RESOURCE_VERBS, IGNORE_RESOURCES, IGNORE_USER_AGENTS, IGNORE_VERBS, LAST_ACTIVITY, PREFIX, REPORTED,
-    SLEEP_AFTER, SLEEP_SCHEDULE, SLEEPING_SINCE, TIMEZONE, WAKEUP_SCHEDULE,
+    DELETE_AFTER, DISABLE_INGRESS_WAKEUP, DISABLE_METRICS_TRACKING, FORCE, FORCE_DURATION, IGNORE_ACTIVE_CONNECTIONS,
+    IGNORE_ALL, IGNORE_GROUPS, IGNORE_INGRESSES, IGNORE_RESOURCE_NAMES, IGNORE_RESOURCE_VERBS, IGNORE_RESOURCES,
+    IGNORE_USER_AGENTS, IGNORE_VERBS, LAST_ACTIVITY, PREFIX, REPORTED, SLEEP_AFTER, SLEEP_SCHEDULE, SLEEPING_SINCE,
+    TIMEZONE, WAKEUP_SCHEDULE,
 };
 use super::settings::AutoSleep;
 use super::state::Client;
@@ -18,13 +19,6 @@ use crate::tenants::{VirtualClusterInstance, instance_metadata};
 use crate::time::Timestamp;
 use jiff::tz::TimeZone;
 use std::time::Duration;
-
-/// Annotations that turn off the tracking of ingress traffic.
-const INGRESS_SETTINGS: [&str; 3] = [
-    "sleepmode.loft.sh/ignore-ingresses",
-    "sleepmode.loft.sh/disable-ingress-wakeup",
-    "sleepmode.loft.sh/disable-metrics-tracking",
-];
 
 /// Maximum value of an annotation in seconds: ten years.
 const MAX_SECONDS: u64 = 10 * 365 * 86_400;
@@ -70,9 +64,12 @@ fn validate_value(key: &str, value: &str, zone: &TimeZone) -> Result<(), String>
     let require = |is_valid: bool, reason: &str| if is_valid { Ok(()) } else { Err(reason.to_owned()) };
     let is_short = value.len() <= MAX_LIST_BYTES;
     match key {
-        FORCE | IGNORE_ALL | IGNORE_ACTIVE_CONNECTIONS => {
-            require(matches!(value, "true" | "false"), "must be true or false")
-        }
+        FORCE
+        | IGNORE_ALL
+        | IGNORE_ACTIVE_CONNECTIONS
+        | IGNORE_INGRESSES
+        | DISABLE_INGRESS_WAKEUP
+        | DISABLE_METRICS_TRACKING => require(matches!(value, "true" | "false"), "must be true or false"),
         FORCE_DURATION | SLEEP_AFTER => require(
             value.parse::<u64>().is_ok_and(|seconds| seconds <= MAX_SECONDS),
             &format!("must be a whole number of seconds from 0 to {MAX_SECONDS}"),
@@ -90,8 +87,6 @@ fn validate_value(key: &str, value: &str, zone: &TimeZone) -> Result<(), String>
             is_short && list_items(value).all(|rule| rule.contains('=')),
             &format!("must be a list such as \"pods=a b, deployments.apps=c\", of at most {MAX_LIST_BYTES} bytes"),
         ),
-        // Hanse sees no ingress traffic, so these hold. Shared templates set them.
-        _ if INGRESS_SETTINGS.contains(&key) => require(value == "true", "must be true: ingress traffic never counts"),
         // The rules for deletion validate it.
         DELETE_AFTER => Ok(()),
         _ if REPORTED.contains(&key) => Ok(()),

@@ -31,7 +31,10 @@ pub use history::percent_asleep;
 pub use report::{audit_event, describe_sleep, describe_wake, sleep_mode_config};
 pub use schedule::last_occurrence;
 pub use settings::AutoSleep;
-pub use state::{AUTO_SLEEP_BLOCKED, Client, REASON_FALLING_ASLEEP, REASON_SLEEPING, fall_asleep, wake};
+pub use state::{
+    AUTO_SLEEP_BLOCKED, Client, HTTP_TRAFFIC_TRACKED, REASON_CANNOT_WAKE, REASON_FALLING_ASLEEP, REASON_SLEEPING,
+    fall_asleep, wake,
+};
 pub use timers::{TimerOutcome, next_timer, postpone, preview_schedules, run_timers};
 
 use super::VirtualClusterInstance;

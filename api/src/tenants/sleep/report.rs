@@ -47,6 +47,8 @@ pub fn describe_wake(wake: &Wake) -> String {
         WakeCause::Request => format!("by a request from {client}"),
         WakeCause::Manual => format!("by {client}"),
         WakeCause::Schedule => "by its schedule".to_owned(),
+        WakeCause::Http if wake.user_agent.is_empty() => "by an HTTP request".to_owned(),
+        WakeCause::Http => format!("by an HTTP request with {}", wake.user_agent),
     }
 }
 

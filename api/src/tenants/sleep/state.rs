@@ -17,6 +17,11 @@ pub const REASON_FALLING_ASLEEP: &str = "FallingAsleep";
 const REASON_WAKING: &str = "Waking";
 /// Condition: an automatic sleep is due, and waits for Jobs or pods to end. Absent otherwise.
 pub const AUTO_SLEEP_BLOCKED: &str = "AutoSleepBlocked";
+/// Condition: requests through its Ingresses and HTTPRoutes keep it awake and wake it. Absent if it has none, ignores
+/// them, or neither sleeps nor has a setting for automatic sleep or deletion.
+pub const HTTP_TRAFFIC_TRACKED: &str = "HTTPTrafficTracked";
+/// Reason of that condition while its host cannot receive such requests.
+pub const REASON_CANNOT_WAKE: &str = "CannotWake";
 /// Conditions that are false after a transition, until the host reports otherwise.
 const SERVING_CONDITIONS: [&str; 4] = [
     "VirtualClusterDeployed",

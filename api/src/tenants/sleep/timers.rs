@@ -5,7 +5,9 @@
 
 use super::schedule::{Schedule, ScheduleError, parse_zone};
 use super::settings::AutoSleep;
-use super::state::{AUTO_SLEEP_BLOCKED, Client, end_postponement, fall_asleep, wake};
+use super::state::{
+    AUTO_SLEEP_BLOCKED, Client, HTTP_TRAFFIC_TRACKED, REASON_CANNOT_WAKE, end_postponement, fall_asleep, wake,
+};
 use super::{annotations, last_activity};
 use crate::meta::Condition;
 use crate::tenants::sleep_status::{SleepStatus, SleepType, WakeCause};
@@ -50,6 +52,12 @@ pub fn next_timer(vci: &VirtualClusterInstance, settings: &AutoSleep) -> Option<
 }
 
 fn inactivity_deadline(vci: &VirtualClusterInstance, settings: &AutoSleep) -> Option<Timestamp> {
+    // Its site would stay down, however many visitors came.
+    let http = vci.status.conditions.find(HTTP_TRAFFIC_TRACKED);
+    if http.is_some_and(|condition| condition.reason == REASON_CANNOT_WAKE) {
+        return None;
+    }
+
     let mut limit = settings.after_inactivity.filter(|_| !vci.status.is_asleep())?;
     if vci.status.phase == Phase::Pending {
         limit = limit.max(MIN_LIMIT_WHILE_PENDING);

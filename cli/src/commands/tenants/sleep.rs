@@ -333,6 +333,13 @@ fn details(vci: &VirtualClusterInstance, settings: &AutoSleep, now: Timestamp) -
     if let Some(blocked) = vci.status.conditions.find(AUTO_SLEEP_BLOCKED) {
         lines.push(("Postponed", blocked.message.clone()));
     }
+    if let Some(http) = vci
+        .status
+        .conditions
+        .find(hanse_api::tenants::sleep::HTTP_TRAFFIC_TRACKED)
+    {
+        lines.push(("HTTP", http.message.clone()));
+    }
 
     if let Some(time) = sleep.last_activity {
         let what = sleep.last_activity_info.as_deref().map(describe_activity);
@@ -354,6 +361,10 @@ fn details(vci: &VirtualClusterInstance, settings: &AutoSleep, now: Timestamp) -
 }
 
 fn describe_activity(info: &ActivityInfo) -> String {
+    if info.http {
+        return " by an HTTP request".to_owned();
+    }
+
     let separator = if info.subresource.is_empty() { "" } else { "/" };
     let resource = format!("{}{separator}{}", info.resource, info.subresource);
     format!(" by {} ({} {resource})", info.subject, info.verb)
@@ -395,6 +406,22 @@ mod tests {
             "Slept: 12.5% of the last 7 days, 12.5% of the last 30",
         ];
         assert_eq!(lines, expected);
+    }
+
+    #[test]
+    fn description_shows_use_by_http() {
+        let time = "2026-06-01T06:30:00Z";
+        let sleep = json!({
+            "lastActivity": time, "lastActivityInfo": { "http": true },
+            "lastWake": { "time": time, "cause": "Http", "user": "system:anonymous", "userAgent": "curl" },
+        });
+        let object = json!({ "metadata": {}, "spec": {}, "status": { "sleep": sleep } });
+        let now = serde_json::from_value(json!("2026-06-01T08:00:00Z")).unwrap();
+        let expected = [
+            ("Last used", "90m ago by an HTTP request".to_owned()),
+            ("Last woken", "90m ago by an HTTP request with curl".to_owned()),
+        ];
+        assert_eq!(describe(&decoded(object), now), expected);
     }
 
     #[test]

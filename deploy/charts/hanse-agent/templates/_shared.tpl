@@ -175,6 +175,13 @@ rules:
   - apiGroups: [""]
     resources: [namespaces, resourcequotas, limitranges]
     verbs: [get, list, watch, create, update, patch, delete, deletecollection]
+  # The requests to a sleeping vCluster or space are sent to the agent.
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    verbs: [get, list, watch, create, update, patch, delete, deletecollection]
+  - apiGroups: [gateway.networking.k8s.io]
+    resources: [httproutes]
+    verbs: [list, watch]
   # Charts and objects are applied as other users, whose permissions end at one namespace. The admission policy is
   # applied as hanse:policy-manager, whose ClusterRole the agent creates.
   - apiGroups: [rbac.authorization.k8s.io]
@@ -231,7 +238,8 @@ With waitForToken, the pod starts only when the Secret exists. With identifyClus
 {{- $metadata := include "hanse.metadata" (list . "agent" .name) | nindent 2 }}
 {{- $selector := include "hanse.selector" (list . "agent") | fromYaml }}
 {{- $podName := fromYaml "{name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}" }}
-{{- $env := append (.Values.env | default list) $podName }}
+{{- $podIP := fromYaml "{name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}" }}
+{{- $env := concat (.Values.env | default list) (list $podName $podIP) }}
 {{- $state := print .name "-state" }}
 {{- $labels := merge dict $selector .Values.podLabels }}
 {{- $annotations := merge dict .Values.podAnnotations }}
@@ -268,6 +276,10 @@ data: {{- $files | nindent 2 }}
 {{- $kinds := dict "key" "hanse.dev/owner-kind" "operator" "In" "values" (list "tenant" "control-plane") }}
 {{- $tenants := list (dict "namespaceSelector" (dict "matchExpressions" (list $kinds))) }}
 {{- $ingress = list (dict "from" $tenants "ports" (list (dict "port" 8443))) }}
+{{- /* Ingress controllers send the requests for sleeping vClusters and spaces to these ports. */}}
+{{- $noTenant := "namespaceSelector: {matchExpressions: [{key: hanse.dev/owner-kind, operator: DoesNotExist}]}" }}
+{{- $proxies := (.Values.networkPolicy).httpFrom | default (list (fromYaml $noTenant)) }}
+{{- $ingress = append $ingress (dict "from" $proxies "ports" (list (dict "port" 16000 "endPort" 18999))) }}
 {{- /* All ports: the agent checks that a control plane's own policy blocks one of them. */}}
 {{- $egress = list (dict "to" $tenants) }}
 ---

@@ -4,6 +4,8 @@ use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, TestResponse, plain, s
 use crate::proxy::streams::streaming_response;
 use bytes::Bytes;
 use hanse_api::kinds::{ACCESS_KEYS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::tenants::InstanceKind;
+use hanse_api::tenants::http_traffic::{HttpCall, Source};
 use hanse_crypto::pki::{LeafSpec, load_certs, load_key};
 use hanse_gateway::{Gateway, GatewayDeps, access_key, tls_config};
 use hanse_state::objects::{ObjectKey, Op};
@@ -28,6 +30,8 @@ struct Servers {
     /// The administrator's client for each server.
     clients: [Client; 2],
     metrics_registries: [Registry; 2],
+    /// The second server.
+    gateway: Gateway,
 }
 
 fn tenants() -> String {
@@ -99,11 +103,13 @@ impl Servers {
         let first = fixture.admin();
         let second = Client::new(addr, pki.authority().cert_pem().to_owned(), first.token.clone());
         let gateway = Gateway::new(deps);
-        tokio::spawn(async move { gateway.serve(listener, tls).await.unwrap() });
+        let serving = gateway.clone();
+        tokio::spawn(async move { serving.serve(listener, tls).await.unwrap() });
         Self {
             fixture,
             clients: [first, second],
             metrics_registries,
+            gateway,
         }
     }
 
@@ -399,6 +405,47 @@ async fn many_requests_are_recorded_in_few_writes_without_audit_events() {
     assert_eq!(servers.status().await["sleep"]["lastActivityInfo"], info);
     let events = admin.get(&format!("{API}/events")).await;
     assert!(!events.text.contains("virtualclusterinstances"), "{}", events.text);
+}
+
+#[tokio::test]
+async fn http_request_wakes_it_only_when_a_request_to_its_api_would() {
+    let servers = Servers::start(|_| {}).await;
+    let object = servers.clients[0].get(&demo()).await.ok();
+    let uid = object["metadata"]["uid"].as_str().unwrap();
+    let visit = async |uid: &str, source: Source| {
+        let user_agents = ["firefox".to_owned()].into();
+        let call = HttpCall { source, user_agents };
+        let gateway = &servers.gateway;
+        let is_awake = gateway.http_requests(InstanceKind::Tenant, "default", "demo", uid, &call);
+        is_awake.await.unwrap()
+    };
+
+    assert!(visit(uid, Source::Metrics).await);
+    let is_recorded = async || servers.status().await["sleep"]["lastActivityInfo"] == json!({ "http": true });
+    eventually("the activity to be recorded", is_recorded).await.unwrap();
+
+    servers.sleep(json!({ FORCE: "true", FORCE_DURATION: "0" })).await;
+    assert!(!visit(uid, Source::Received).await, "the sleep has a fixed duration");
+
+    let set_quota = async |active: &str| {
+        let quotas = json!({ "project": { "virtualclusterinstances.active": active } });
+        let spec = json!({ "allowedClusters": [{ "name": "*" }], "quotas": quotas });
+        servers.fixture.put(&PROJECTS, "", "default", spec).await;
+    };
+    set_quota("0").await;
+    servers.annotate(json!({ FORCE_DURATION: null })).await.ok();
+    let is_over_quota = async || {
+        assert!(!visit(uid, Source::Received).await);
+        servers.metric("hanse_gateway_sleep_rejections_total{reason=\"quota\"}") > 0
+    };
+    eventually("the quota to reject the wake", is_over_quota).await.unwrap();
+
+    set_quota("10").await;
+    assert!(!visit("another", Source::Received).await);
+    assert!(!visit(uid, Source::Metrics).await);
+    assert!(visit(uid, Source::Received).await);
+    let wake = servers.status().await["sleep"]["lastWake"].take();
+    assert!(wake["cause"] == "Http" && wake["userAgent"] == "firefox", "{wake}");
 }
 
 #[tokio::test]

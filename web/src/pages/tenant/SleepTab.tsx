@@ -13,6 +13,7 @@ import { annotation, isSpace, kindOf, nounOf, tenantCommand } from './tenant';
 const LIMITS = [10, 30, 60, 120, 240, 480, 1440, 4320].map((minutes) => minutes * 60);
 const TIME_ZONES = Intl.supportedValuesOf('timeZone');
 const CRON_HELP = 'Cron format: minute, hour, day, month, weekday';
+const WAKERS: Record<string, string | undefined> = { Schedule: 'its schedule', Http: 'an HTTP request' };
 
 export function SleepTab({ tenant }: { tenant: Tenant }) {
   const editor = useEditor(kindOf(tenant), tenant);
@@ -79,6 +80,7 @@ export function LastActivity({ tenant }: { tenant: Tenant }) {
     <>
       <Age time={lastActivity} relative />
       {lastActivityInfo?.subject && ` by ${lastActivityInfo.subject}`}
+      {lastActivityInfo?.http && ' by an HTTP request'}
     </>
   );
 }
@@ -87,7 +89,8 @@ function activity(tenant: Tenant): Fact[] {
   const { sleepingSince, lastWake, scheduledSleep, scheduledWakeup } = tenant.status?.sleep ?? {};
   const { sleptLastSevenDays = 0, sleptLastThirtyDays = 0 } = sleepConfig(tenant).status ?? {};
 
-  const waker = lastWake?.cause === 'Schedule' ? 'its schedule' : lastWake?.user;
+  const waker = WAKERS[lastWake?.cause ?? ''] ?? lastWake?.user;
+  const http = tenant.status?.conditions?.find(({ type }) => type === 'HTTPTrafficTracked');
   const woken = lastWake && (
     <>
       <Age time={lastWake.time} relative />
@@ -108,6 +111,7 @@ function activity(tenant: Tenant): Fact[] {
     ],
     ['Last used', <LastActivity key="activity" tenant={tenant} />],
     ['Last woken', woken],
+    ['HTTP requests', http?.message && `${sentence(http.message)}.`],
     ['Scheduled sleep', <Age key="sleep" time={scheduledSleep} relative />],
     ['Scheduled wake', <Age key="wake" time={scheduledWakeup} relative />],
     ['Asleep (7 days)', `${sleptLastSevenDays}%`],
