@@ -8,6 +8,7 @@ mod cluster_loss;
 mod connect;
 mod external;
 mod helm_tenants;
+mod http_traffic;
 mod repair;
 mod restore;
 mod rotation;

@@ -190,6 +190,7 @@ fn run_suite(suite: Suite, options: &Options, summary: &mut Summary) -> Result<(
         Suite::Etcd => return etcd::run(name, &mut summary.failures),
         Suite::Web => return run_tests(Set::Slow.command()?.args(name), options, summary),
         Suite::Vcluster => {
+            tools::programs::traefik()?;
             return vcluster::with_installation(|home| {
                 run_tests(tests.env(vcluster::HOME_VARIABLE, home), options, summary)
             });

@@ -193,6 +193,15 @@ pub(crate) fn tofu() -> Result<PathBuf> {
     })
 }
 
+/// Installs Traefik, the ingress controller of the tests. It needs a conda client.
+pub(crate) fn traefik() -> Result<PathBuf> {
+    let version = Versions::read()?.prebuilt.traefik;
+    let packages = [format!("traefik={version}")];
+    ensure("traefik", &version, |step, out| {
+        conda::install(step, out, &packages, &["traefik"])
+    })
+}
+
 /// Installs Prometheus and promtool, unless both are on `PATH`. They come from the distribution, because conda-forge
 /// has no promtool.
 pub(crate) fn prometheus() -> Result<PathBuf> {
