@@ -122,6 +122,15 @@ async fn release_undoes_an_adoption(api: &ApiClient) {
                 .await
                 .unwrap();
         }
+        let slices = format!("/apis/discovery.k8s.io/v1/namespaces/{name}/endpointslices");
+        for (slice, labels) in [
+            ("wake", json!({host_namespace::LABEL_SITE: OWNER.uid})),
+            ("own", json!({})),
+        ] {
+            let object = json!({"metadata": {"name": slice, "labels": labels}, "addressType": "IPv4", "endpoints": []});
+            api.create(&slices, &object).await.unwrap();
+        }
+
         let other = Owner { uid: "other", ..OWNER };
         release(api, name, other).await.unwrap();
         assert_refused(Claim { owner: other, ..claim }, "belongs to").await;
@@ -130,8 +139,10 @@ async fn release_undoes_an_adoption(api: &ApiClient) {
         let after = metadata(api, name).await;
         assert_eq!(after["labels"], before["labels"], "{name}");
         assert_eq!(after["annotations"], before["annotations"], "{name}");
-        let kept = api.list(&quotas, 10).await.unwrap();
-        assert_eq!(Vec::from_iter(kept.into_iter().map(|quota| quota.name)), ["own"]);
+        for collection in [&quotas, &slices] {
+            let kept = api.list(collection, 10).await.unwrap();
+            assert_eq!(Vec::from_iter(kept.into_iter().map(|object| object.name)), ["own"]);
+        }
     }
 }
 

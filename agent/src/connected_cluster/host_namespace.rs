@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 const LABEL_KIND: &str = "hanse.dev/owner-kind";
 const LABEL_UID: &str = "hanse.dev/owner-uid";
 pub(crate) const LABEL_CLUSTER: &str = "hanse.dev/owner-cluster";
+/// Label of the EndpointSlices that lead HTTP requests to the agent. Its value is the UID of the namespace's owner.
+pub(crate) const LABEL_SITE: &str = "hanse.dev/site";
 const LABEL_POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
 /// Prefix of the annotations that the agent sets.
 const OWN_PREFIX: &str = "hanse.dev/";
@@ -146,6 +148,13 @@ pub async fn apply_metadata(
     let body = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata });
     let path = Resource::core("namespaces", false).path("", &name);
     api.apply(&path, &body).await.map(drop)
+}
+
+/// Deletes the EndpointSlices in `namespace` that lead the HTTP requests for the owner with this `uid` to the agent.
+pub(crate) async fn delete_wake_slices(api: &ApiClient, namespace: &str, uid: &str) -> Result<(), ApiError> {
+    let slices = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
+    let path = format!("{slices}?labelSelector={LABEL_SITE}%3D{uid}");
+    api.delete_with(&path, &json!({})).await
 }
 
 /// Returns the labels that `namespace` gets when `owner` adopts it.

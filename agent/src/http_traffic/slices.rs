@@ -3,6 +3,7 @@
 //! They are the only state: a new leader finds them, and replaces the address in them with its own.
 
 use super::routes::Routes;
+use crate::connected_cluster::host_namespace::{LABEL_SITE, delete_wake_slices};
 use hanse_k8s::{ApiClient, ApiError, Metadata, Selection};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -14,8 +15,6 @@ const LABEL_SERVICE: &str = "kubernetes.io/service-name";
 /// Label that keeps Kubernetes' controller away from a slice, and its value.
 const LABEL_MANAGER: &str = "endpointslice.kubernetes.io/managed-by";
 const MANAGER: &str = "agent.hanse.dev";
-/// Label whose value is the UID of the site.
-const LABEL_SITE: &str = "hanse.dev/site";
 /// End of the name of a slice. ingress-nginx finds only slices whose names begin with that of their Service.
 const SUFFIX: &str = "-hanse-wake";
 /// Maximum number of the agent's slices that one pass handles.
@@ -170,8 +169,7 @@ impl Slices<'_> {
 
     /// Deletes the slices that were made for this site. The namespace need not be its own any more.
     pub(super) async fn withdraw(&self) -> Result<(), ApiError> {
-        let path = format!("{}?labelSelector={LABEL_SITE}%3D{}", self.collection(), self.site);
-        self.api.delete_with(&path, &json!({})).await
+        delete_wake_slices(self.api, self.namespace, self.site).await
     }
 
     fn manifest(&self, name: &str, target: &Target, address: SocketAddr) -> Value {
