@@ -12,6 +12,7 @@ mod http_traffic;
 mod repair;
 mod restore;
 mod rotation;
+mod sites;
 mod spaces;
 mod storage_limits;
 mod templates;

@@ -1,8 +1,10 @@
 //! The migration guide's adoption of a vCluster that plain helm has installed, and of a namespace.
 
+use super::sites::{LIMIT, Sites};
 use anyhow::{Result, ensure};
 use hanse_e2e::connected::{BUSYBOX, CHART_VERSION, CLUSTER, NEXT_CHART_VERSION};
-use hanse_e2e::{Installation, ensure_fails, guide};
+use hanse_e2e::{Installation, MANAGEMENT, ensure_fails, guide};
+use hanse_testkit::blocking::eventually;
 
 /// Host namespace and name of the guide's vCluster.
 const NAMESPACE: &str = "team-a";
@@ -11,6 +13,17 @@ const RELEASE: &str = "shop";
 const OLD: &str = "kubectl --kubeconfig old.yaml";
 /// kubectl through the gateway.
 const NEW: &str = "kubectl --kubeconfig new.yaml";
+
+/// The route from Traefik to the vCluster's site.
+const INGRESS: &str = "
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: site}
+spec:
+  rules:
+    - host: shop.site.test
+      http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: site, port: {number: 80}}}}]}
+";
 
 /// Returns a site that serves a volume. Its first pod writes its own name there.
 fn site() -> String {
@@ -66,7 +79,8 @@ fn additions(fixture: &Installation, namespace: &str) -> Result<String> {
     fixture.run(&format!(
         "kubectl --context {CLUSTER} get namespace {namespace} \
            -o 'jsonpath={{.metadata.labels}}{{.metadata.annotations}}'
-         kubectl --context {CLUSTER} -n {namespace} get rolebindings,resourcequotas,networkpolicies -o name"
+         kubectl --context {CLUSTER} -n {namespace} get rolebindings,resourcequotas,networkpolicies -o name
+         kubectl --context {CLUSTER} -n {namespace} get endpointslices -l hanse.dev/site -o name"
     ))
 }
 
@@ -91,7 +105,7 @@ fn install(fixture: &Installation) -> Result<()> {
         "{host} get secret vc-{RELEASE} -o jsonpath={{.data.config}} | base64 -d >old.yaml; test -s old.yaml"
     ))?;
 
-    fixture.write("site.yaml", site())?;
+    fixture.write("site.yaml", format!("{}---{INGRESS}", site()))?;
     fixture.wait_for(&old(&format!("{OLD} apply -f site.yaml"))).map(drop)
 }
 
@@ -129,34 +143,38 @@ spec:
 
 #[test]
 fn vcluster_is_adopted_as_the_migration_guide_says() -> Result<()> {
-    let fixture = Installation::attach()?;
-    install(&fixture)?;
+    let sites = Sites::start("default")?;
+    let fixture = &sites.admin;
+    install(fixture)?;
     fixture.defer(&format!("kubectl -n p-default delete vci {RELEASE} --ignore-not-found"));
     let read_page = old(&format!("{OLD} exec deploy/site -- wget -qO- http://127.0.0.1:8080"));
     let first_page = fixture.wait_for(&read_page)?;
+    ensure!(!first_page.trim().is_empty());
+    sites.wait_for_page(RELEASE, "firefox", first_page.trim())?;
 
     let helm = format!("helm --kube-context {CLUSTER} -n {NAMESPACE}");
     let history = fixture.run(&format!("{helm} history {RELEASE}"))?;
-    let running = workloads(&fixture, NAMESPACE)?;
-    let unmanaged = additions(&fixture, NAMESPACE)?;
+    let running = workloads(fixture, NAMESPACE)?;
+    let unmanaged = additions(fixture, NAMESPACE)?;
 
     let adopt = format!("hanse tenant adopt {RELEASE} --cluster {CLUSTER} --namespace {NAMESPACE}");
     let plan = fixture.run(&format!("{adopt} --dry-run"))?;
     ensure!(plan.contains(CHART_VERSION) && !plan.contains("could not be"), "{plan}");
-    fail_to_adopt(&fixture)?;
-    ensure!(additions(&fixture, NAMESPACE)? == unmanaged);
+    fail_to_adopt(fixture)?;
+    ensure!(additions(fixture, NAMESPACE)? == unmanaged);
 
-    follow(&fixture, "Adopt a running vCluster")?;
+    follow(fixture, "Adopt a running vCluster")?;
     fixture.run(&adopt)?;
     fixture.hanse(&format!("connect {RELEASE} --kubeconfig new.yaml"))?;
-    ensure!(page(&fixture, NEW)? == first_page);
+    ensure!(page(fixture, NEW)? == first_page);
     ensure!(fixture.run(&read_page)? == first_page);
-    ensure!(workloads(&fixture, NAMESPACE)? == running);
+    ensure!(workloads(fixture, NAMESPACE)? == running);
     ensure!(fixture.run(&format!("{helm} history {RELEASE}"))? == history);
     ensure_fails(fixture.run(&format!("{adopt} --dry-run")), "belongs to")?;
     ensure_fails(fixture.run(&format!("hanse move {RELEASE} --to us")), "cannot move")?;
 
-    manage(&fixture, &first_page)?;
+    sleep_and_wake(&sites, first_page.trim())?;
+    manage(fixture, &first_page)?;
     ensure!(fixture.wait_for(&read_page)? == first_page);
 
     // A release wakes it, and gives the namespace back.
@@ -164,9 +182,40 @@ fn vcluster_is_adopted_as_the_migration_guide_says() -> Result<()> {
     fixture.wait_for(&format!(
         "! kubectl --context {CLUSTER} get ns {NAMESPACE} -o yaml | grep hanse.dev/owner"
     ))?;
-    ensure!(additions(&fixture, NAMESPACE)? == unmanaged);
+    ensure!(additions(fixture, NAMESPACE)? == unmanaged);
     ensure!(fixture.wait_for(&read_page)? == first_page);
     Ok(())
+}
+
+/// Checks that the adopted vCluster stays awake under requests, sleeps without them, and wakes on one with its data.
+fn sleep_and_wake(sites: &Sites, first_page: &str) -> Result<()> {
+    let object = format!("vci/{RELEASE}");
+    let annotate =
+        format!("kubectl --context {MANAGEMENT} -n p-default annotate {object} sleepmode.loft.sh/sleep-after");
+    let site_pod = format!("kubectl --context {CLUSTER} -n {NAMESPACE} get pods -l app=site -o jsonpath={{..uid}}");
+    let first_pod = sites.admin.run(&site_pod)?;
+
+    // The limit also counts the time before it is set.
+    eventually("a request to count as a use", || -> Result<()> {
+        sites.wait_for_page(RELEASE, "firefox", first_page)?;
+        ensure!(sites.field(&object, ".status.sleep.lastActivityInfo.http")? == "true");
+        Ok(())
+    })?;
+
+    sites.admin.run(&format!("{annotate}={LIMIT}"))?;
+    sites.visit(&[RELEASE])?;
+    sites.ensure_kept_awake(&object)?;
+    ensure!(!first_pod.is_empty() && sites.admin.run(&site_pod)? == first_pod);
+
+    sites.wait_for_field(&object, ".status.phase", "Sleeping")?;
+    sites
+        .admin
+        .wait_for(&format!("pods=$({site_pod}); test -z \"$pods\""))?;
+
+    // The new pod has another name, so it serves this page only if it has the volume.
+    sites.wake(&object, RELEASE)?;
+    sites.wait_for_page(RELEASE, "firefox", first_page)?;
+    sites.admin.run(&format!("{annotate}-")).map(drop)
 }
 
 /// Checks that apps, upgrades and sleep work in the adopted vCluster, and keep its values and its data.
