@@ -133,6 +133,15 @@ pub(super) fn host_steps(tenant: &VirtualClusterInstance) -> Vec<String> {
     let mut steps = Vec::new();
     if is_on(&values, "sync.toHost.ingresses.enabled") {
         steps.push("list the domains of its Ingresses in limits.allow.ingress_domains of the agent's chart".to_owned());
+
+        // vCluster's own default is to have no NetworkPolicies.
+        let rules = "policies.networkPolicy.workload.ingress";
+        if is_on(&values, "policies.networkPolicy.enabled") && !is_on(&values, rules) {
+            steps.push(format!(
+                "if the host enforces NetworkPolicies, admit its ingress controller in vcluster.values.{rules} of the \
+                 agent's chart"
+            ));
+        }
     }
     if let Some(path) = NEED_CLUSTER_ROLE.iter().find(|path| is_on(&values, path)) {
         steps.push(format!(

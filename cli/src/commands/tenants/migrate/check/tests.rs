@@ -143,6 +143,26 @@ fn values_that_affect_the_host_need_a_template_and_a_cluster_role() {
 }
 
 #[test]
+fn ingresses_need_a_way_through_the_network_policy() {
+    let admitted = json!({ "workload": { "ingress": [{ "from": [{ "namespaceSelector": {} }] }] } });
+    for (policy, needs_step) in [
+        (json!({}), true),
+        (json!({ "enabled": false }), false),
+        (admitted, false),
+    ] {
+        let sync = json!({ "toHost": { "ingresses": { "enabled": true } } });
+        let checked = check_all(&[json!({ "sync": sync, "policies": { "networkPolicy": policy } })]);
+
+        let steps = checked[0].report.steps.concat();
+        assert_eq!(
+            steps.contains("admit its ingress controller"),
+            needs_step,
+            "{checked:?}"
+        );
+    }
+}
+
+#[test]
 fn version_that_is_not_offered_gets_the_command_that_adds_it() {
     let values = |version: &str, has_private_nodes: bool| {
         let control_plane = json!({ "distro": { "k8s": { "version": version } } });
