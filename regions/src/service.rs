@@ -27,6 +27,7 @@ use crate::placement::hosts::Hosts;
 use crate::placement::reservations::SharedReservations;
 use crate::placement::residency::{Locations, ResidencyStatus};
 use crate::placement::{Failover, FailoverMetrics, Placement};
+use crate::spaces::SpaceAutoDeletion;
 use crate::store_groups::allocation::StoreGroups;
 use crate::store_groups::leftovers::Leftovers;
 use crate::store_groups::migration::{self, Migrations};
@@ -363,6 +364,14 @@ fn register_deletion_controllers(deps: &RegionsDeps, manager: &mut Manager, cach
         };
         tenure.run(&cache, auto_deletion);
     });
+
+    let cache = Arc::clone(&fleet);
+    let spaces = SpaceAutoDeletion {
+        server: deps.server.clone(),
+        inspector: deps.inspector.clone(),
+        deletions: metrics.space_auto_deletions.clone(),
+    };
+    manager.on_fleet_lease(move |tenure| tenure.run(&cache, spaces.clone()));
 
     GarbageCollector::new(Arc::clone(&deps.api_server)).register(manager);
 

@@ -99,6 +99,9 @@ pub enum WebhookEventType {
     /// The planned upgrade of a tenant cluster to a patch release has failed.
     #[serde(rename = "tenant.maintenance_failed")]
     TenantMaintenanceFailed,
+    /// A space will be deleted unless it is used.
+    #[serde(rename = "space.auto_deletion_scheduled")]
+    SpaceAutoDeletionScheduled,
     /// Usage has reached 80% of a project's quota, or of an owner's quota in a project.
     #[serde(rename = "quota.nearly_used")]
     QuotaNearlyUsed,
@@ -109,13 +112,14 @@ pub enum WebhookEventType {
 
 impl WebhookEventType {
     /// All types.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::TenantReady,
         Self::TenantFailed,
         Self::TenantFailedOver,
         Self::TenantAutoDeletionScheduled,
         Self::TenantMaintenanceScheduled,
         Self::TenantMaintenanceFailed,
+        Self::SpaceAutoDeletionScheduled,
         Self::QuotaNearlyUsed,
         Self::SnapshotFailed,
     ];
@@ -129,6 +133,7 @@ impl WebhookEventType {
             Self::TenantAutoDeletionScheduled => "tenant.auto_deletion_scheduled",
             Self::TenantMaintenanceScheduled => "tenant.maintenance_scheduled",
             Self::TenantMaintenanceFailed => "tenant.maintenance_failed",
+            Self::SpaceAutoDeletionScheduled => "space.auto_deletion_scheduled",
             Self::QuotaNearlyUsed => "quota.nearly_used",
             Self::SnapshotFailed => "snapshot.failed",
         }

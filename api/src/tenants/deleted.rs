@@ -47,6 +47,9 @@ pub struct DeletionStatus {
     /// Time at which unfinished Jobs or pods last made its inactivity limit start again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub postponed_at: Option<Timestamp>,
+    /// Present while a space is kept asleep before its deletion for inactivity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grace_period: Option<GracePeriod>,
     /// True if it is being deleted for inactivity.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub automatic: bool,
@@ -63,6 +66,17 @@ impl DeletionStatus {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+}
+
+/// The time in which a wake still prevents the automatic deletion of a space. It lasts until `scheduledAt`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct GracePeriod {
+    /// Time at which it began.
+    pub since: Timestamp,
+    /// Uptime of the installation, in seconds, that must also be reached. A clock that jumps ahead therefore deletes
+    /// nothing.
+    pub expires_uptime_seconds: u64,
 }
 
 /// A deleted tenant cluster that can still be restored. Its keys are in a `RetainedStore` with the same name.

@@ -2,10 +2,10 @@
 //! that the connected cluster sees.
 
 use super::config::objects::{Manifest, ObjectBundle, parse_manifests};
+use super::deleted::delete_after;
 use super::settings::SettingsMap;
-use super::sleep::annotations::DELETE_AFTER;
 use super::virtual_cluster_instance::{definition, template_name};
-use super::{Definition, VirtualClusterInstance, instance_metadata};
+use super::{Definition, VirtualClusterInstance};
 use crate::access::quota::{Amounts, CountedResource, MAX_LIMITS};
 use crate::access::{CLUSTER_ADMIN, GROUP_AUTHENTICATED, ObjectAccess, Principal, TENANT_ROLES};
 use crate::apps::app_instance::DestinationKind;
@@ -44,7 +44,6 @@ pub const SPEC_FIELDS: [&str; 10] = [
 pub const DEFINITION_FIELDS: [&str; 6] = ["access", "apps", "charts", "instanceTemplate", "metadata", "objects"];
 /// Number of hexadecimal digits that make the default name of a namespace unique.
 const NAME_HASH_LENGTH: usize = 8;
-const NO_AUTO_DELETION: &str = "Forbidden: spaces are not deleted automatically; remove the annotation";
 
 /// Returns the default name of a space's namespace.
 pub fn default_namespace(project: &str, name: &str) -> String {
@@ -154,11 +153,10 @@ pub fn validate(old: Option<&VirtualClusterInstance>, space: &VirtualClusterInst
         }
     }
 
-    if space.metadata.annotations.contains_key(DELETE_AFTER) {
-        errors.push(Cause::invalid(
-            format!("metadata.annotations[{DELETE_AFTER}]"),
-            NO_AUTO_DELETION,
-        ));
+    let limit_error = delete_after(&space.metadata).err();
+    // A template may have stored an invalid limit, which must not block unrelated changes.
+    if limit_error != old.and_then(|old| delete_after(&old.metadata).err()) {
+        errors.extend(limit_error);
     }
     errors.extend(spec.settings.validate());
     errors.extend(check_settings("spec", &spec.settings.to_map()));
@@ -227,13 +225,6 @@ pub fn validate_definition(definition: &Definition, namespace: &str) -> Vec<Caus
     let access = ObjectAccess::default().with_roles(&[], &definition.access);
     errors.extend(check_roles("access", &access));
     errors.extend(embedded::validate(definition, DestinationKind::Space));
-
-    if instance_metadata::of(definition).annotations.contains_key(DELETE_AFTER) {
-        errors.push(Cause::invalid(
-            format!("instanceTemplate.metadata.annotations[{DELETE_AFTER}]"),
-            NO_AUTO_DELETION,
-        ));
-    }
 
     for (field, result) in [
         ("metadata", definition.metadata.check_for_namespace()),

@@ -7,9 +7,12 @@
 //!
 //! **Caveats.** A change of a template reaches all spaces that follow it at once.
 
+pub mod auto_deletion;
 mod status;
 #[cfg(test)]
 mod tests;
+
+pub use auto_deletion::SpaceAutoDeletion;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::event::Notice;
-use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::kinds::{FINALIZER_SPACE, FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 pub use hanse_api::tenants::deleted::AUTO_DELETION_SCHEDULED;
 use hanse_api::tenants::deletion::auto::{self, Stage};
 use hanse_api::tenants::loss::{Loss, Operation, WORK_IN_PROGRESS};
 use hanse_api::tenants::sleep::last_activity;
+use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
 use hanse_api::{Condition, Conditions, Timestamp};
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, TENANT_RESYNC_INTERVAL};
 use hanse_nodes::Inspector;
@@ -110,23 +110,15 @@ impl Reconciler for AutoDeletion {
         let mut tenant = cached.object.as_ref().clone();
         let warning = apply(&stage, &mut tenant, now);
         if tenant == *cached.object {
-            return Plan::converged().with_requeue(match stage {
-                Stage::Active { until } | Stage::Postponed { until } | Stage::Warning { until, .. } => Some(until),
-                Stage::FinalWarning { at } => Some(at),
-                Stage::Off | Stage::Blocked { .. } | Stage::Delete => None,
-            });
+            return Plan::converged().with_requeue(stage.end());
         }
 
-        let is_at_risk = matches!(
-            stage,
-            Stage::Warning { .. } | Stage::FinalWarning { .. } | Stage::Delete
-        );
         let step = Step {
             object_ref: key.clone(),
             tenant: Box::new(tenant),
             revision: cached.revision,
             warning,
-            at_risk: is_at_risk.then(|| Arc::clone(&cached.object)),
+            at_risk: stage.leads_to_deletion().then(|| Arc::clone(&cached.object)),
         };
         Plan::one(format!("inactivity: {stage:?}"), step)
     }
@@ -166,16 +158,12 @@ impl Reconciler for AutoDeletion {
     }
 }
 
-/// Changes a tenant cluster as `stage` requires. Returns the reason and message of the event for that change.
-fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> Option<Notice> {
-    let since = last_activity(tenant);
-    let scheduled = |reason: &'static str, at: &Timestamp| {
-        let message = format!(
-            "it has been inactive since {since} and will be deleted at {at}; use it before then, or remove its \
-             inactivity limit"
-        );
-        Some(Condition::yes(AUTO_DELETION_SCHEDULED, reason, message))
-    };
+/// Changes a tenant cluster or a space as `stage` requires. Returns the event for that change.
+pub(crate) fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> Option<Notice> {
+    if !matches!(stage, Stage::FinalWarning { .. } | Stage::Delete) {
+        tenant.status.deletion.grace_period = None;
+    }
+
     let condition = match stage {
         Stage::Off | Stage::Active { .. } => None,
         Stage::Postponed { .. } => return None,
@@ -183,11 +171,14 @@ fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> 
             let message = format!("it will not be deleted for inactivity; to allow that, {remedy}");
             Some(Condition::yes(AUTO_DELETION_BLOCKED, reason, message))
         }
-        Stage::Warning { at, .. } => scheduled("AutoDeletionPending", at),
-        Stage::FinalWarning { at } => scheduled("AutoDeletionImminent", at),
+        Stage::Warning { at, .. } => Some(scheduled(tenant, "AutoDeletionPending", *at)),
+        Stage::FinalWarning { at } if tenant.status.deletion.grace_period.is_some() => {
+            Some(scheduled(tenant, "AutoDeletionGracePeriod", *at))
+        }
+        Stage::FinalWarning { at } => Some(scheduled(tenant, "AutoDeletionImminent", *at)),
         Stage::Delete => {
             mark_for_deletion(tenant, now);
-            let message = format!("deleted because it has been inactive since {since}");
+            let message = format!("deleted because it has been inactive since {}", last_activity(tenant));
             return Some(Notice::warning("AutoDeleted", message));
         }
     };
@@ -213,11 +204,28 @@ fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> 
     warning
 }
 
-/// Returns a tenant cluster whose inactivity limit starts again, because it has unfinished `work`.
-fn postponed(stored: &VirtualClusterInstance, work: &Loss, now: Timestamp) -> VirtualClusterInstance {
+/// Returns the warning of what happens to an instance at `at`.
+fn scheduled(instance: &VirtualClusterInstance, reason: &str, at: Timestamp) -> Condition {
+    let fate = match InstanceKind::of(instance) {
+        InstanceKind::Tenant => format!("deleted at {at}"),
+        InstanceKind::Space if instance.status.deletion.grace_period.is_some() => {
+            format!("deleted at {at}, which cannot be undone")
+        }
+        InstanceKind::Space => format!("put to sleep at {at}, and deleted after a grace period"),
+    };
+    let message = format!(
+        "it has been inactive since {} and will be {fate}; use it before then, or remove its inactivity limit",
+        last_activity(instance)
+    );
+    Condition::yes(AUTO_DELETION_SCHEDULED, reason, message)
+}
+
+/// Returns an instance whose inactivity limit starts again, because it has unfinished `work`.
+pub(crate) fn postponed(stored: &VirtualClusterInstance, work: &Loss, now: Timestamp) -> VirtualClusterInstance {
     let mut tenant = stored.clone();
     let status = &mut tenant.status;
     status.deletion.scheduled_at = None;
+    status.deletion.grace_period = None;
     status.deletion.postponed_at = Some(now.max(last_activity(stored)));
     status.conditions.unset(AUTO_DELETION_SCHEDULED);
     let message = format!("its inactivity limit started again at {now}, because it had {work}");
@@ -227,12 +235,17 @@ fn postponed(stored: &VirtualClusterInstance, work: &Loss, now: Timestamp) -> Vi
 }
 
 fn mark_for_deletion(tenant: &mut VirtualClusterInstance, now: Timestamp) {
+    let own_finalizer = match InstanceKind::of(tenant) {
+        InstanceKind::Tenant => FINALIZER_TENANT,
+        InstanceKind::Space => FINALIZER_SPACE,
+    };
+
     let meta = &mut tenant.metadata;
     meta.deletion_timestamp = Some(now);
     meta.deletion_grace_period_seconds = Some(0);
     meta.generation += 1;
-    if !meta.finalizers.iter().any(|finalizer| finalizer == FINALIZER_TENANT) {
-        meta.finalizers.push(FINALIZER_TENANT.to_owned());
+    if !meta.finalizers.iter().any(|finalizer| finalizer == own_finalizer) {
+        meta.finalizers.push(own_finalizer.to_owned());
     }
     tenant.status.deletion.automatic = true;
 }

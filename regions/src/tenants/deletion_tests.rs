@@ -8,11 +8,12 @@ use hanse_api::fleet::uptime::{UPTIME_NAME, Uptime, UptimeSpec};
 use hanse_api::fleet::{Delegation, RegistryHeartbeat, TenantStore};
 use hanse_api::kinds::{
     ANNOTATION_NON_DELETABLE, AUDIT_EVENTS, CONFIG_MAPS, DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, EVENTS, KindName,
-    PLATFORM_NAMESPACE, PROJECTS, REGISTRY_HEARTBEATS, RETAINED_STORES, TENANT_STORES, UPTIMES,
+    PLATFORM_NAMESPACE, PROJECTS, REGISTRY_HEARTBEATS, RETAINED_STORES, SPACE_INSTANCES, TENANT_STORES, UPTIMES,
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::tenants::deleted::ANNOTATION_DELETE_AFTER;
 use hanse_api::tenants::deletion::retention::{record_name, restored};
+use hanse_api::tenants::sleep::{Client, WakeCause, wake};
 use hanse_api::tenants::{DeletedVirtualCluster, Phase, VirtualClusterInstance};
 use hanse_api::{Conditions, Timestamp};
 use hanse_base::clock::Clock as _;
@@ -326,6 +327,55 @@ async fn tenant_is_deleted_once_it_has_been_idle_for_its_limit() {
         used.status.deletion.is_empty() && message(&used, AUTO_DELETION_SCHEDULED).is_empty(),
         "{used:?}"
     );
+}
+
+async fn space(sim: &Simulation, name: &str) -> Option<(VirtualClusterInstance, i64)> {
+    sim.get(SPACE_INSTANCES, &tenant_ref(name)).await
+}
+
+async fn put_space(sim: &Simulation, space: &VirtualClusterInstance, expected: Option<i64>) {
+    let put = Op::put(tenant_ref(space.name()).key(SPACE_INSTANCES), space, expected).unwrap();
+    sim.objects.commit(vec![put]).await.unwrap();
+}
+
+#[tokio::test]
+async fn idle_space_is_deleted_only_after_it_has_slept_for_the_undelete_period() {
+    let sim = two_regions().await;
+    for name in ["idle", "woken"] {
+        let mut space = crate::testing::vci(name);
+        space.kind = SPACE_INSTANCES.kind.to_owned();
+        space.status.sleep.last_activity = Some(sim.clock.wall());
+        let annotations = &mut space.metadata.annotations;
+        annotations.insert(ANNOTATION_DELETE_AFTER.into(), "345600".into());
+        put_space(&sim, &space, None).await;
+    }
+
+    jump(&sim, 4 * DAY).await;
+    let (warned, _) = space(&sim, "idle").await.unwrap();
+    assert!(message(&warned, AUTO_DELETION_SCHEDULED).contains("will be put to sleep at"));
+    assert!(!warned.status.is_asleep());
+
+    jump(&sim, 61 * MINUTE).await;
+    let (mut woken, revision) = space(&sim, "woken").await.unwrap();
+    assert!(message(&woken, AUTO_DELETION_SCHEDULED).contains("cannot be undone"));
+    assert!(woken.status.is_asleep());
+    wake(&mut woken, WakeCause::Request, Client::default(), sim.clock.wall());
+    put_space(&sim, &woken, Some(revision)).await;
+
+    jump_clock(&sim, DAY).await;
+    assert!(audited_deletions(&sim, "idle").await.is_empty());
+
+    jump(&sim, DAY).await;
+    assert!(space(&sim, "idle").await.is_none());
+    let deletions = audited_deletions(&sim, "idle").await;
+    assert!(
+        deletions
+            .iter()
+            .any(|event| event["annotations"]["hanse.dev/reason"].is_string())
+    );
+
+    let (woken, _) = space(&sim, "woken").await.unwrap();
+    assert!(woken.status.deletion.is_empty() && message(&woken, AUTO_DELETION_SCHEDULED).is_empty());
 }
 
 #[tokio::test]

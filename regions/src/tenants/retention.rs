@@ -42,6 +42,8 @@ const DROP_INTERVAL: Duration = Duration::from_secs(30);
 pub struct DeletionMetrics {
     /// Tenant clusters that were deleted for inactivity.
     pub auto_deletions: IntCounter,
+    /// Spaces that were deleted for inactivity.
+    pub space_auto_deletions: IntCounter,
     purges: IntCounterVec,
     dropped: IntCounter,
 }
@@ -52,6 +54,10 @@ impl Default for DeletionMetrics {
             auto_deletions: metrics::counter(
                 "hanse_tenant_auto_deletions_total",
                 "Tenant clusters deleted for inactivity.",
+            ),
+            space_auto_deletions: metrics::counter(
+                "hanse_space_auto_deletions_total",
+                "Spaces deleted for inactivity.",
             ),
             purges: metrics::counter_vec(
                 "hanse_deleted_tenant_purges_total",
@@ -67,6 +73,7 @@ impl DeletionMetrics {
     /// Exports the metrics.
     pub fn register(&self, registry: &Registry) {
         metrics::register(registry, self.auto_deletions.clone());
+        metrics::register(registry, self.space_auto_deletions.clone());
         metrics::register(registry, self.purges.clone());
         metrics::register(registry, self.dropped.clone());
     }

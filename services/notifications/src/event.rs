@@ -4,7 +4,7 @@ use hanse_api::Conditions;
 use hanse_api::access::Owner;
 use hanse_api::fleet::HostChangeReason;
 use hanse_api::json::from_slice;
-use hanse_api::kinds::{KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{KindName, SNAPSHOTS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::Condition;
 use hanse_api::services::snapshot::{Snapshot, SnapshotPhase};
 use hanse_api::services::webhook::WebhookEventType;
@@ -14,7 +14,7 @@ use hanse_api::tenants::{Phase, VciStatus, VirtualClusterInstance};
 use serde_json::{Value, json};
 
 /// Kinds whose changes can cause events.
-pub(crate) const SOURCES: [KindName; 2] = [VIRTUAL_CLUSTER_INSTANCES, SNAPSHOTS];
+pub(crate) const SOURCES: [KindName; 3] = [VIRTUAL_CLUSTER_INSTANCES, SPACE_INSTANCES, SNAPSHOTS];
 /// Maximum length of a text in an event. Up to eighty copies must fit into the transaction of the cause.
 const MAX_TEXT_BYTES: usize = 1024;
 
@@ -34,6 +34,9 @@ pub(crate) fn of_change(kind: KindName, old: Option<&[u8]>, new: &[u8]) -> Vec<E
         return Vec::from_iter(decoded.and_then(|(old, new)| of_snapshot(&old, &new)));
     }
     let decoded = from_slice::<VirtualClusterInstance>(old).ok().zip(from_slice(new).ok());
+    if kind == SPACE_INSTANCES {
+        return Vec::from_iter(decoded.and_then(|(old, new)| of_space(&old.status, &new)));
+    }
     decoded
         .map(|(old, new)| of_tenant(&old.status, &new))
         .unwrap_or_default()
@@ -46,6 +49,21 @@ fn of_snapshot(old: &Snapshot, new: &Snapshot) -> Option<Event> {
         data: json!({
             "tenant": new.spec.tenant, "tenantUID": new.spec.tenant_uid, "snapshot": new.metadata.name,
             "trigger": new.status.trigger, "message": truncated(&new.status.message),
+        }),
+    })
+}
+
+fn of_space(before: &VciStatus, space: &VirtualClusterInstance) -> Option<Event> {
+    let warning = new_deletion_warning(before, &space.status)?;
+    // Before the grace period, the scheduled time is that of the sleep.
+    let deletion = &space.status.deletion;
+    let delete_at = deletion.scheduled_at.filter(|_| deletion.grace_period.is_some());
+    Some(Event {
+        kind: WebhookEventType::SpaceAutoDeletionScheduled,
+        data: json!({
+            "space": space.metadata.name, "spaceUID": space.metadata.uid, "owner": owner_of(space),
+            "cluster": space.spec.cluster_ref.cluster, "reason": warning.reason, "message": warning.message,
+            "deleteAt": delete_at,
         }),
     })
 }
@@ -94,9 +112,7 @@ fn of_tenant(before: &VciStatus, tenant: &VirtualClusterInstance) -> Vec<Event> 
         Phase::Ready | Phase::Failed | Phase::Pending | Phase::Sleeping | Phase::Unknown => {}
     }
 
-    if let Some(warning) = deletion_warning(after)
-        && deletion_warning(before).is_none_or(|old| (&old.reason, &old.message) != (&warning.reason, &warning.message))
-    {
+    if let Some(warning) = new_deletion_warning(before, after) {
         let data = json!({
             "reason": warning.reason, "message": warning.message, "deleteAt": after.deletion.scheduled_at,
         });
@@ -133,8 +149,11 @@ fn truncated(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
 }
 
-fn deletion_warning(status: &VciStatus) -> Option<&Condition> {
-    status.conditions.find(AUTO_DELETION_SCHEDULED)
+fn new_deletion_warning<'a>(before: &VciStatus, after: &'a VciStatus) -> Option<&'a Condition> {
+    let warning = after.conditions.find(AUTO_DELETION_SCHEDULED)?;
+    let old = before.conditions.find(AUTO_DELETION_SCHEDULED);
+    let is_known = old.is_some_and(|old| old.reason == warning.reason && old.message == warning.message);
+    (!is_known).then_some(warning)
 }
 
 #[cfg(test)]
@@ -157,6 +176,28 @@ mod tests {
         let events = of_change(VIRTUAL_CLUSTER_INSTANCES, None, tenant.to_string().as_bytes());
         assert_eq!(events[0].data["owner"], json!({ "user": "ann" }));
         assert!(events[0].data.to_string().len() < 2 * MAX_TEXT_BYTES);
+    }
+
+    #[test]
+    fn space_causes_only_warnings_which_name_its_deletion_from_the_grace_period_on() {
+        let time = "2027-01-10T02:00:00Z";
+        let grace_period = json!({ "since": "2027-01-09T02:00:00Z" });
+        for (deletion, expected) in [
+            (json!({ "scheduledAt": time }), Value::Null),
+            (json!({ "scheduledAt": time, "gracePeriod": grace_period }), json!(time)),
+        ] {
+            let conditions = [Condition::yes(AUTO_DELETION_SCHEDULED, "Final", "")];
+            let status = json!({ "phase": "Ready", "deletion": deletion, "conditions": conditions });
+            assert_eq!(
+                types(SPACE_INSTANCES, &json!({}), &status),
+                "space.auto_deletion_scheduled"
+            );
+            assert_eq!(types(SPACE_INSTANCES, &status, &status), "");
+
+            let space = json!({ "status": status }).to_string();
+            let events = of_change(SPACE_INSTANCES, None, space.as_bytes());
+            assert_eq!(events[0].data["deleteAt"], expected);
+        }
     }
 
     #[test]

@@ -178,6 +178,7 @@ const SERVICE_ACCOUNT_LIMITS: [Limit; 3] = [
     },
 ];
 /// Seconds for which a project's deleted tenant clusters can be restored. With 0, their data is dropped at once.
+/// An inactive space sleeps for as long before it is deleted.
 pub const UNDELETE_SECONDS: Limit = project("undelete-seconds", 24 * 3600)
     .within(0, 365 * 24 * 3600)
     .always_limited();

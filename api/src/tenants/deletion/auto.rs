@@ -1,4 +1,4 @@
-//! Deletion of tenant clusters after inactivity.
+//! Deletion of tenant clusters and spaces after inactivity.
 //!
 //! The deadline is the last activity plus the limit. The final warning fixes the time of the deletion: the deadline, or
 //! the end of a notice period if that is later. It is due two notice periods before the deadline, so it postpones the
@@ -63,6 +63,22 @@ pub enum Stage {
     },
     /// It must be deleted.
     Delete,
+}
+
+impl Stage {
+    /// Returns the time at which the next stage is due, if time alone ends this one.
+    pub const fn end(&self) -> Option<Timestamp> {
+        match self {
+            Self::Active { until } | Self::Postponed { until } | Self::Warning { until, .. } => Some(*until),
+            Self::FinalWarning { at } => Some(*at),
+            Self::Off | Self::Blocked { .. } | Self::Delete => None,
+        }
+    }
+
+    /// Returns true for the warnings and the deletion, which unfinished work prevents.
+    pub const fn leads_to_deletion(&self) -> bool {
+        matches!(self, Self::Warning { .. } | Self::FinalWarning { .. } | Self::Delete)
+    }
 }
 
 /// Returns the inactivity limit of a tenant cluster. `vcluster.yaml` takes precedence over the annotation.

@@ -1,10 +1,12 @@
 //! Rules for deleting tenant clusters and for restoring them (docs/design/tenants.md#deletion).
 //!
 //! - [`auto`]: deletion after inactivity, and its warnings.
+//! - [`grace_period`]: the sleep of a space before such a deletion.
 //! - [`project`]: what is kept of a deleted project.
 //! - [`retention`]: what is kept of a deleted tenant cluster, and how many are kept.
 
 pub mod auto;
+pub mod grace_period;
 pub mod project;
 pub mod retention;
 

@@ -1,4 +1,4 @@
-//! The flags of `create` and `update` that delete an unused tenant cluster, or protect one.
+//! The flags that delete an unused tenant cluster or space, or protect one.
 
 use crate::duration::parse_grace_period;
 use crate::objects;

@@ -4,6 +4,7 @@ use super::adopt::{AdoptArgs, adopt};
 use super::connect::{ContextOptions, add_context};
 use super::definition::{DefinitionArgs, explain_refusal, parse_assignment};
 use super::delete::remove_tenant_contexts;
+use super::deletion::DeletionArgs;
 use super::sleep::{annotate, wake_changes};
 use crate::app::App;
 use crate::client::{AnyObject, ManagementClient};
@@ -154,6 +155,8 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     sleep_after: Option<Duration>,
     #[command(flatten)]
+    deletion: DeletionArgs,
+    #[command(flatten)]
     wait: WaitArgs,
 }
 
@@ -276,6 +279,7 @@ async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> 
     let mut space = Object::new(&SPACE_INSTANCES, "", name, spec);
     let seconds = objects::cell(args.sleep_after.map(|limit| limit.as_secs()));
     objects::annotate(&mut space.metadata, SLEEP_AFTER, &seconds);
+    args.deletion.apply(&mut space.metadata);
     if let Err(error) = args.space.instance(management).api().create(&space).await {
         return Err(explain_refusal(management, KIND, &space, error).await);
     }

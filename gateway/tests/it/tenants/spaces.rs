@@ -302,3 +302,18 @@ async fn sleep_that_loses_a_pod_needs_a_confirmation_each_time() {
     force("false", code).await.ok();
     assert_fails(&force("true", code).await, 400, "n/bare");
 }
+
+#[tokio::test]
+async fn inactivity_limit_is_validated_and_needs_the_permission_to_delete() {
+    let (fixture, pat) = start(json!({})).await;
+    let bob = fixture.bob();
+    let access = json!([{ "users": ["bob"], "verbs": ["get", "update", "patch"] }]);
+    create(&pat, "dev", json!({ "access": access })).await.ok();
+
+    let path = format!("{SPACES}/dev");
+    let limit = |seconds: &str| json!({ "metadata": { "annotations": { "sleepmode.loft.sh/delete-after": seconds } } });
+    assert_fails(&pat.merge(&path, &limit("2d")).await, 422, "number of seconds");
+    assert_fails(&bob.merge(&path, &limit("3600")).await, 403, "deleted for inactivity");
+    pat.merge(&path, &limit("3600")).await.ok();
+    bob.merge(&path, &limit("7200")).await.ok();
+}

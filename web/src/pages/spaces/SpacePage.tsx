@@ -10,7 +10,7 @@ import { useRouteParams } from '@/lib/navigation';
 import { paths, withSearch } from '@/lib/paths';
 import { projectNamespace, projectOf } from '@/lib/tenant';
 import { InstalledApps } from '../apps/InstalledApps';
-import { DeletionProtection, ObjectsField } from '../tenant/fields';
+import { AutomaticDeletion, DeletionProtection, ObjectsField } from '../tenant/fields';
 import { HeaderActions, headerFacts, NotLive } from '../tenant/header';
 import { OverviewTab } from '../tenant/OverviewTab';
 import { SharingTab } from '../tenant/SharingTab';
@@ -72,6 +72,7 @@ function Configuration({ space }: { space: Space }) {
         ) : (
           <ObjectsField editor={editor} />
         )}
+        <AutomaticDeletion tenant={space} editor={editor} />
         <DeletionProtection editor={editor} />
       </ObjectForm>
     </Card>

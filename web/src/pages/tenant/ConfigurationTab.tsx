@@ -9,15 +9,11 @@ import { hostOf, isExternal, projectOf, runtimeOf, usesHostNodes } from '@/lib/t
 import { KubernetesSetting, ValuesSections } from '../definition/ValuesForm';
 import { ChartChange, ChartVersion } from './ChartVersion';
 import { DefinitionPreview } from './DefinitionPreview';
-import { DurationSelect } from './DurationSelect';
-import { DeletionProtection, ObjectsField, VALUES, ValuesField } from './fields';
-import { DELETE_AFTER, isDefined, sleepConfig } from './sleep';
+import { AutomaticDeletion, DeletionProtection, ObjectsField, VALUES, ValuesField } from './fields';
 import { TemplateParameters } from './TemplateParameters';
-import { annotation, definitionOf } from './tenant';
+import { definitionOf } from './tenant';
 import { changeCommands, pinnedVersion } from './upgrade';
 import { KubernetesChange } from './UpgradeTab';
-
-const DELETION_LIMITS = [1, 2, 7, 14, 30, 90].map((days) => days * 86_400);
 
 interface FieldsProps {
   tenant: Tenant;
@@ -119,23 +115,6 @@ function Count({ tenant, editor, label, path }: FieldsProps & { label: string; p
       description={isSet && 'The template sets this.'}
       {...editor.text(path)}
       onChange={(event) => editor.set(path, toCount(event.currentTarget.value))}
-    />
-  );
-}
-
-function AutomaticDeletion({ tenant, editor }: FieldsProps) {
-  const defined = isDefined(tenant, 'deleteAfter') && {
-    value: String(sleepConfig(tenant).spec?.deleteAfter),
-    disabled: true,
-    description: 'The template or vcluster.yaml sets this.',
-  };
-  return (
-    <DurationSelect
-      label="Delete after inactivity"
-      description="Time asleep counts as inactivity."
-      choices={DELETION_LIMITS}
-      {...editor.text(annotation(DELETE_AFTER))}
-      {...defined}
     />
   );
 }

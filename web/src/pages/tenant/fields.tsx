@@ -2,10 +2,13 @@ import { Input, Switch, Text } from '@mantine/core';
 import type { Tenant } from '@/api/resources';
 import type { Editor } from '@/components/editor/useEditor';
 import { YamlEditor } from '@/components/editor/YamlEditor';
+import { DurationSelect } from './DurationSelect';
+import { DELETE_AFTER, isDefined, sleepConfig } from './sleep';
 import { annotation, NON_DELETABLE } from './tenant';
 
 /** Path of the `vcluster.yaml` of a tenant cluster without a template. */
 export const VALUES = 'spec.template.helmRelease.values';
+const DELETION_LIMITS = [1, 2, 7, 14, 30, 90].map((days) => days * 86_400);
 
 interface FieldProps {
   editor: Editor<Tenant>;
@@ -73,6 +76,24 @@ export function DeletionProtection({ editor }: FieldProps) {
       checked={protection.value === 'true'}
       error={protection.error}
       onChange={(event) => protection.onChange(event.currentTarget.checked ? 'true' : '')}
+    />
+  );
+}
+
+/** The inactivity limit of a tenant cluster or a space. */
+export function AutomaticDeletion({ tenant, editor }: FieldProps & { tenant: Tenant }) {
+  const defined = isDefined(tenant, 'deleteAfter') && {
+    value: String(sleepConfig(tenant).spec?.deleteAfter),
+    disabled: true,
+    description: 'The template or vcluster.yaml sets this.',
+  };
+  return (
+    <DurationSelect
+      label="Delete after inactivity"
+      description="Time asleep counts as inactivity."
+      choices={DELETION_LIMITS}
+      {...editor.text(annotation(DELETE_AFTER))}
+      {...defined}
     />
   );
 }

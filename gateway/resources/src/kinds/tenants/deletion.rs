@@ -3,16 +3,16 @@
 use crate::admission::{AuthzContext, is_stand_in};
 use crate::limits;
 use hanse_api::access::limits::UNDELETE_SECONDS;
-use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::PROJECTS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::ApiResult;
-use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::deletion::{auto, retention};
+use hanse_api::tenants::{InstanceKind, VirtualClusterInstance};
 use hanse_apiserver::backend::Backend;
 use std::time::Duration;
 
-/// Requires `delete` on a tenant cluster for an update that can make it be deleted sooner.
+/// Requires `delete` on a tenant cluster or a space for an update that can make it be deleted sooner.
 pub(crate) async fn admit_auto_deletion(
     authz: AuthzContext<'_>,
     old: Option<&VirtualClusterInstance>,
@@ -21,7 +21,7 @@ pub(crate) async fn admit_auto_deletion(
     let Some(old) = old else {
         return Ok(());
     };
-    let kind = &VIRTUAL_CLUSTER_INSTANCES;
+    let kind = InstanceKind::of(new).instances();
     let allowed = authz.require("delete", kind, None, new.namespace(), Some(new.name()));
     let Err(mut status) = allowed.await else {
         return Ok(());

@@ -1,5 +1,6 @@
 //! Spaces and their templates. Most of their admission is that of tenant clusters.
 
+use super::deletion::admit_auto_deletion;
 use super::template::{VirtualClusterTemplates, admit_template};
 use super::template_admission;
 use super::virtual_cluster_instance::{VirtualClusterInstances, phase_cell};
@@ -30,6 +31,7 @@ const STATUS_FIELDS: &[&str] = &[
     "canUpdate",
     "canUse",
     "conditions",
+    "deletion",
     "failedRender",
     "grantors",
     "hostRequests",
@@ -41,6 +43,8 @@ const STATUS_FIELDS: &[&str] = &[
     "sleep",
     "sleepModeConfig",
 ];
+/// The same for `status.deletion`.
+const DELETION_FIELDS: &[&str] = &["automatic", "gracePeriod", "postponedAt", "scheduledAt"];
 
 pub(crate) struct SpaceInstances;
 
@@ -116,11 +120,12 @@ impl TypedKind for SpaceInstances {
     }
 
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
-        let Change { new, written, .. } = change;
+        let Change { old, new, written } = change;
         if !written.is_update() {
             require_limits(authz.backend, new).await?;
         }
         super::adoption::admit(authz, &change).await?;
+        admit_auto_deletion(authz, written.is_update().then_some(old), new).await?;
         quotas::admit_owner(authz, &change).await?;
         admit_grants(authz, &SPACE_INSTANCES, written).await
     }
@@ -227,6 +232,7 @@ fn instance_schemas() -> KindSchemas {
     retain_fields(&mut spec, &[space::SPEC_FIELDS.as_slice(), &space::SETTINGS].concat());
     retain_fields(&mut spec["properties"]["clusterRef"], &["cluster", "namespace"]);
     retain_fields(&mut status, STATUS_FIELDS);
+    retain_fields(&mut status["properties"]["deletion"], DELETION_FIELDS);
 
     status["properties"]["space"] = rendered;
     status["properties"]["reservedQuota"] = json!({

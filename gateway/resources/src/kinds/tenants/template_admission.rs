@@ -79,8 +79,12 @@ pub(crate) async fn admit(
             admit_version(authz.backend, old, future).await?;
             super::helm::admit_release(authz.backend, old, future).await?;
         }
+        (Some(future), Some(old)) => {
+            admit_auto_deletion(authz, Some(old), future).await?;
+            check_valid(future)?;
+        }
         // For a create, the later admission sees the definition itself.
-        (Some(future), _) => check_valid(future)?,
+        (Some(future), None) => check_valid(future)?,
         (None, _) => {}
     }
 
@@ -390,7 +394,7 @@ impl Admission<'_> {
             return Ok(());
         }
         let field = format!("metadata.annotations[{ANNOTATION_NON_DELETABLE}]");
-        let reason = "the template deletes inactive tenant clusters; omit this, or ask a project administrator";
+        let reason = "the template sets a deletion after inactivity; omit this, or ask a project administrator";
         Err(self.forbidden(&field, reason))
     }
 

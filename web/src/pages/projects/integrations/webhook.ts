@@ -12,6 +12,7 @@ export const EVENT_TYPES: Record<NonNullable<NonNullable<Webhook['spec']>['event
   'tenant.auto_deletion_scheduled': 'A tenant cluster is about to be deleted for inactivity',
   'tenant.maintenance_scheduled': 'A Kubernetes patch release is planned',
   'tenant.maintenance_failed': 'A Kubernetes patch release has failed',
+  'space.auto_deletion_scheduled': 'A space is about to be deleted for inactivity',
   'quota.nearly_used': 'A quota is nearly used',
   'snapshot.failed': 'A snapshot has failed',
 };
