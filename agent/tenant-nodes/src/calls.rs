@@ -153,9 +153,11 @@ fn build(session: &Session, reporter: &mut Reporter) -> Option<Built> {
     }
 
     let requests = session.requests.borrow();
+    let buffers = session.buffers.borrow();
     let templates = session.templates.borrow();
     let priorities = session.priorities.borrow();
-    if !(requests.is_synced && templates.is_synced && priorities.is_synced && session.devices.is_synced()) {
+    let is_synced = requests.is_synced && buffers.is_synced && templates.is_synced && priorities.is_synced;
+    if !(is_synced && session.devices.is_synced()) {
         return None;
     }
 
@@ -174,12 +176,14 @@ fn build(session: &Session, reporter: &mut Reporter) -> Option<Built> {
         attach_limits: &attach_limits,
         attachments: &attachments,
         requests: &requests,
+        buffers: &buffers,
         templates: &templates,
         refusals: &refusals,
         now: session.clock.wall(),
     };
     let mut report = reporter.report(&observed);
     session::publish(&session.request_patches, std::mem::take(&mut reporter.request_patches));
+    session::publish(&session.buffer_patches, std::mem::take(&mut reporter.buffer_patches));
     report.intent_revision = *session.applied_revision.borrow();
 
     let is_draining = intent.nodes.iter().any(NodeIntent::is_cordoned);
@@ -249,6 +253,7 @@ pub(crate) async fn send_reports(session: &Session) {
     let mut classes = session.classes.subscribe();
     let mut attach_limits = session.attach_limits.subscribe();
     let mut requests = session.requests.subscribe();
+    let mut buffers = session.buffers.subscribe();
 
     let mut reporter = Reporter::default();
     let mut backoff = session::backoff();
@@ -307,6 +312,7 @@ pub(crate) async fn send_reports(session: &Session) {
             _ = classes.changed() => {}
             _ = attach_limits.changed() => {}
             _ = requests.changed() => {}
+            _ = buffers.changed() => {}
             () = devices_changed => {}
             _ = intent.changed() => {}
             _ = connections.changed() => {}

@@ -1,6 +1,7 @@
 //! Objects for the tests of this crate.
 
 use crate::observed::Observed;
+use crate::observed::buffers::Buffer;
 use crate::observed::devices;
 use crate::observed::namespace::Namespace;
 use crate::observed::node::{MANAGED_ANNOTATION, Node};
@@ -119,6 +120,7 @@ pub(crate) struct Cluster {
     pub(crate) volumes: Table<Volume>,
     pub(crate) attachments: Table<Attachment>,
     pub(crate) requests: Table<Request>,
+    pub(crate) buffers: Table<Buffer>,
     pub(crate) templates: Table<Template>,
     pub(crate) reporter: Reporter,
 }
@@ -141,6 +143,7 @@ impl Cluster {
             volumes: table([]),
             attachments: table([]),
             requests: table([]),
+            buffers: table([]),
             templates: table([]),
             reporter: Reporter::default(),
         }
@@ -162,6 +165,7 @@ impl Cluster {
             volumes: &self.volumes,
             attachments: &self.attachments,
             requests: &self.requests,
+            buffers: &self.buffers,
             templates: &self.templates,
             refusals: &BTreeMap::new(),
             now: at(now),

@@ -1,5 +1,6 @@
 //! The state that the tasks of one tenant share during one host epoch. Each channel has one task that writes to it.
 
+use crate::observed::buffers::Buffer;
 use crate::observed::devices;
 use crate::observed::namespace::Namespace;
 use crate::observed::node::Node;
@@ -46,7 +47,10 @@ pub(crate) struct Session {
     pub(crate) pending_shapes: watch::Sender<BTreeMap<String, String>>,
     /// The change of each ProvisioningRequest whose status is outdated, by `namespace/name`.
     pub(crate) request_patches: watch::Sender<BTreeMap<String, serde_json::Value>>,
+    /// The same for CapacityBuffers.
+    pub(crate) buffer_patches: watch::Sender<BTreeMap<String, serde_json::Value>>,
     pub(crate) requests: watch::Sender<Table<Request>>,
+    pub(crate) buffers: watch::Sender<Table<Buffer>>,
     pub(crate) templates: watch::Sender<Table<Template>>,
     pub(crate) pods: watch::Sender<Table<Pod>>,
     pub(crate) nodes: watch::Sender<Table<Node>>,
@@ -76,7 +80,9 @@ impl Session {
             applied_revision: watch::Sender::new(0),
             refusals: watch::Sender::new(BTreeMap::new()),
             request_patches: watch::Sender::new(BTreeMap::new()),
+            buffer_patches: watch::Sender::new(BTreeMap::new()),
             requests: watch::Sender::new(Table::new()),
+            buffers: watch::Sender::new(Table::new()),
             templates: watch::Sender::new(Table::new()),
             pods: watch::Sender::new(Table::new()),
             nodes: watch::Sender::new(Table::new()),

@@ -4,6 +4,7 @@ use super::addons::Addons;
 use super::claim::Allocation;
 use super::devices::Devices;
 use super::health::{RepairRule, ValidationRequest};
+use super::pool_set::BufferStatus;
 use super::scheduling::Taint;
 use super::{Labels, ResourceList};
 use crate::meta::is_default;
@@ -32,6 +33,9 @@ pub struct NodesIntent {
     /// What to tell pending pods in events.
     #[serde(skip_serializing_if = "is_default")]
     pub notices: Vec<PodNotice>,
+    /// What to write into the status of CapacityBuffers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub buffers: Vec<BufferStatus>,
     /// What to install once there is a real node.
     #[serde(skip_serializing_if = "is_default")]
     pub addons: Addons,

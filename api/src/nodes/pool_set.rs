@@ -33,6 +33,9 @@ pub struct NodePoolSetStatus {
     /// Pending pods, and what they wait for.
     #[serde(skip_serializing_if = "is_default")]
     pub waiting: Vec<WaitingPods>,
+    /// The spare capacity that the tenant cluster's CapacityBuffers ask for.
+    #[serde(skip_serializing_if = "is_default")]
+    pub buffers: Vec<BufferStatus>,
     /// Pools and gangs for which no claim is created for a while, after failures.
     #[serde(skip_serializing_if = "is_default")]
     pub backoffs: Vec<Backoff>,
@@ -212,12 +215,39 @@ pub struct WaitingPods {
     pub message: String,
 }
 
+/// State of a CapacityBuffer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BufferStatus {
+    /// Namespace and name, as `namespace/name`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub name: String,
+    /// ID of the shape of the pods for which it keeps space.
+    #[serde(skip_serializing_if = "is_default")]
+    pub shape: String,
+    /// Number of pods for which it asks for space.
+    #[serde(skip_serializing_if = "is_default")]
+    pub replicas: u32,
+    /// Number of those that could start now.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ready: u32,
+    /// True if it lacks space until something changes, and false if it has its space or nodes are on their way.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_blocked: bool,
+    /// Machine-readable reason, such as `FitsExistingCapacity` or `GpuQuotaExceeded`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reason: String,
+    /// Human-readable explanation, with what would help.
+    #[serde(skip_serializing_if = "is_default")]
+    pub message: String,
+}
+
 /// A pause after failures.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Backoff {
     /// What is paused: `pool/<name>`, `replace/<node>`, `boot/<node type>/<digest>`,
-    /// `gang/<namespace>/<name>` or `shape/<id>/<pods>`.
+    /// `gang/<namespace>/<name>`, `shape/<id>/<pods>` or `buffer/<id>`.
     #[serde(skip_serializing_if = "is_default")]
     pub key: String,
     /// Number of consecutive failures.

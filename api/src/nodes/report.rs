@@ -18,6 +18,8 @@ pub const MAX_REPORT_BYTES: usize = 1 << 20;
 pub const MAX_SHAPES: usize = 1000;
 /// Maximum number of each of a shape's rules, groups and exclusive keys.
 pub const MAX_CONSTRAINTS: usize = 32;
+/// Maximum number of CapacityBuffers in a report.
+pub const MAX_BUFFERS: usize = 64;
 /// Prefix of the resource that counts the volumes of a CSI driver. A node that does not report it has no limit.
 pub const ATTACHMENTS_PREFIX: &str = "attachable-volumes-";
 
@@ -49,6 +51,9 @@ pub struct NodesReport {
     /// Unschedulable pods, by shape.
     #[serde(skip_serializing_if = "is_default")]
     pub pending: BTreeMap<String, PendingPods>,
+    /// The spare capacity that CapacityBuffers ask for. Among those of one shape, the oldest is first.
+    #[serde(skip_serializing_if = "is_default")]
+    pub buffers: Vec<BufferReport>,
     /// The shape of each DaemonSet's pods.
     #[serde(skip_serializing_if = "is_default")]
     pub daemon_sets: Vec<String>,
@@ -197,6 +202,18 @@ pub enum RequestStage {
     Booked,
     /// Nodes for those of its pods that exist and are unschedulable.
     Consuming,
+}
+
+/// A CapacityBuffer: free space for pods that do not exist. They are called placeholders.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BufferReport {
+    /// Namespace and name, as `namespace/name`.
+    pub name: String,
+    /// ID of the shape of its placeholders.
+    pub shape: String,
+    /// Their number.
+    pub replicas: u32,
 }
 
 /// The observed state of a node.

@@ -1,5 +1,6 @@
 //! Node pools with slow machines, a quota in two regions, the loss of their coordinator, and consolidation.
 
+mod buffers;
 mod requests;
 
 mod health;

@@ -5,7 +5,7 @@
 //! - `orphans`: removes the pods of a node whose machine is gone.
 //! - `validation`: runs the Jobs that validate nodes.
 //! - `events`: tells the owners of pending pods what the autoscaler does.
-//! - `requests`: the definition and the status of ProvisioningRequests.
+//! - `requests`: the definitions and the status of ProvisioningRequests and CapacityBuffers.
 //! - `simulated_devices`: the ResourceSlices of simulated nodes.
 
 pub(crate) mod apply;

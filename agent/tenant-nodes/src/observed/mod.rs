@@ -2,11 +2,12 @@
 //!
 //! - `wire`: the fields that are decoded.
 //! - `table`, `size`: the summaries of one resource, within a memory budget.
-//! - `pod`, `node`, `namespace`, `volumes`, `devices`, `requests`: the summary of each kind.
+//! - `pod`, `node`, `namespace`, `volumes`, `devices`, `requests`, `buffers`: the summary of each kind.
 //! - `shape`, `relations`: what decides on which nodes a pod can run.
 //! - `mobility`: what ties a pod or a volume to its node.
 //! - `fingerprint`, `selector`: labels and their selectors, as hashes.
 
+pub(crate) mod buffers;
 pub(crate) mod devices;
 pub(crate) mod fingerprint;
 pub(crate) mod mobility;
@@ -22,6 +23,7 @@ pub(crate) mod table;
 pub(crate) mod volumes;
 pub(crate) mod wire;
 
+use self::buffers::Buffer;
 use self::namespace::Namespace;
 use self::node::Node;
 use self::pod::{BlockingBudget, DaemonSet, Pod, PriorityClass};
@@ -48,6 +50,7 @@ pub(crate) struct Observed<'a> {
     pub(crate) attach_limits: &'a Table<AttachLimits>,
     pub(crate) attachments: &'a Table<Attachment>,
     pub(crate) requests: &'a Table<Request>,
+    pub(crate) buffers: &'a Table<Buffer>,
     pub(crate) templates: &'a Table<Template>,
     pub(crate) refusals: &'a BTreeMap<String, String>,
     pub(crate) now: Timestamp,

@@ -27,7 +27,6 @@ const MAX_COUNT: u32 = 16_384;
 pub(crate) fn definition() -> Value {
     let object =
         |required: &[&str], fields: Value| json!({ "type": "object", "required": required, "properties": fields });
-    let text = json!({ "type": "string" });
     let name = json!({ "type": "string", "maxLength": 255 });
     let map = json!({ "type": "object", "maxProperties": 100, "additionalProperties": name });
 
@@ -44,14 +43,7 @@ pub(crate) fn definition() -> Value {
     let mut spec = object(&["provisioningClassName", "podSets"], spec);
     spec["x-kubernetes-validations"] = json!([{ "rule": "self == oldSelf", "message": "is immutable" }]);
 
-    let condition = json!({
-        "type": text, "status": text, "reason": text, "message": text,
-        "lastTransitionTime": { "type": "string", "format": "date-time" }, "observedGeneration": { "type": "integer" },
-    });
-    let status = json!({
-        "conditions": { "type": "array", "items": object(&["type", "status"], condition) },
-        "provisioningClassDetails": map,
-    });
+    let status = json!({ "conditions": conditions_schema(), "provisioningClassDetails": map });
 
     let columns = [
         condition_column(PROVISIONED, PROVISIONED, "status"),
@@ -75,8 +67,18 @@ pub(crate) fn definition() -> Value {
     })
 }
 
+/// Returns the schema of `status.conditions`.
+pub(super) fn conditions_schema() -> Value {
+    let text = json!({ "type": "string" });
+    let fields = json!({
+        "type": text, "status": text, "reason": text, "message": text,
+        "lastTransitionTime": { "type": "string", "format": "date-time" }, "observedGeneration": { "type": "integer" },
+    });
+    json!({ "type": "array", "items": { "type": "object", "required": ["type", "status"], "properties": fields } })
+}
+
 /// Returns a printer column that shows `field` of the condition `kind`.
-fn condition_column(name: &str, kind: &str, field: &str) -> Value {
+pub(super) fn condition_column(name: &str, kind: &str, field: &str) -> Value {
     let path = format!(".status.conditions[?(@.type==\"{kind}\")].{field}");
     json!({ "name": name, "type": "string", "jsonPath": path })
 }

@@ -41,6 +41,7 @@ pub(crate) struct Metadata {
     pub(crate) namespace: String,
     pub(crate) uid: String,
     pub(crate) resource_version: String,
+    pub(crate) generation: i64,
     #[serde(deserialize_with = "lenient_time")]
     pub(crate) creation_timestamp: Option<Timestamp>,
     #[serde(deserialize_with = "lenient_time")]
@@ -101,6 +102,7 @@ pub(crate) struct Condition {
     pub(crate) message: String,
     #[serde(deserialize_with = "lenient_time")]
     pub(crate) last_transition_time: Option<Timestamp>,
+    pub(crate) observed_generation: i64,
 }
 
 /// Returns the condition of the type `kind`.

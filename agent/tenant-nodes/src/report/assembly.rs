@@ -4,7 +4,7 @@ use super::resolve::Resolved;
 use crate::observed::shape::{Amounts, ID_DIGITS, Shape, limit_resources};
 use crate::observed::size::json_bytes;
 use hanse_api::nodes::pool::MAX_NODES;
-use hanse_api::nodes::report::{MAX_REPORT_BYTES, MAX_SHAPES, NodeReport, NodesReport, PendingPods};
+use hanse_api::nodes::report::{BufferReport, MAX_REPORT_BYTES, MAX_SHAPES, NodeReport, NodesReport, PendingPods};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Part of the report that the nodes may take up, in bytes. The rest is left for shapes.
@@ -24,6 +24,7 @@ struct Usage<'a> {
     shape: &'a Shape,
     daemon_sets: usize,
     pending: Option<PendingPods>,
+    buffers: Vec<BufferReport>,
     /// Number of nodes that run it.
     nodes: usize,
 }
@@ -38,6 +39,7 @@ impl<'a> Usages<'a> {
             shape,
             daemon_sets: 0,
             pending: None,
+            buffers: Vec::new(),
             nodes: 0,
         })
     }
@@ -56,6 +58,10 @@ impl<'a> Usages<'a> {
         let pending = &mut self.of(shape).pending;
         pods.count += pending.as_ref().map_or(0, |others| others.count);
         *pending = Some(pods);
+    }
+
+    pub(crate) fn add_buffer(&mut self, shape: &'a Shape, buffer: BufferReport) {
+        self.of(shape).buffers.push(buffer);
     }
 
     pub(crate) fn add_pending(&mut self, Resolved { key, pod, shape, .. }: &'a Resolved<'a>) {
@@ -170,7 +176,8 @@ pub(crate) fn assemble(mut nodes: Vec<NodeReport>, mut others: Vec<NodeReport>, 
     let mut report = NodesReport::default();
     for usage in usages {
         let references = 2 + usage.daemon_sets + usage.nodes;
-        let bytes = usage.shape.bytes + references * REFERENCE_BYTES + json_bytes(&usage.pending);
+        let demand_bytes = json_bytes(&usage.pending) + json_bytes(&usage.buffers);
+        let bytes = usage.shape.bytes + references * REFERENCE_BYTES + demand_bytes;
         if bytes > free || report.shapes.len() + 1 >= MAX_SHAPES {
             is_complete &= !usage.shape.affects_neighbours();
             continue;
@@ -182,6 +189,7 @@ pub(crate) fn assemble(mut nodes: Vec<NodeReport>, mut others: Vec<NodeReport>, 
         if let Some(pending) = usage.pending {
             report.pending.insert(id.clone(), pending);
         }
+        report.buffers.extend(usage.buffers);
         report
             .daemon_sets
             .extend(std::iter::repeat_n(id.clone(), usage.daemon_sets));

@@ -3,10 +3,12 @@
 //!
 //! - `resolve`: completes the shape of each pod with its `groups`, `volumes` and `devices`.
 //! - `requests`: ProvisioningRequests, which count as pending pods.
+//! - `buffers`: CapacityBuffers, which ask for spare capacity.
 //! - `mobility`: the pods and volumes that tie a node down.
 //! - `assembly`: fits the nodes and the shapes into the report.
 
 mod assembly;
+mod buffers;
 mod devices;
 mod groups;
 mod mobility;
@@ -15,6 +17,7 @@ mod resolve;
 mod volumes;
 
 use self::assembly::{Usages, assemble};
+use self::buffers::Spare;
 use self::mobility::{LocalVolumes, immovable, is_job};
 use self::requests::Demands;
 use self::resolve::{Resolved, Workloads};
@@ -66,20 +69,29 @@ pub(crate) struct Reporter {
     pub(crate) pending_shapes: BTreeMap<String, String>,
     /// The changes of ProvisioningRequests that follow from the latest report.
     pub(crate) request_patches: BTreeMap<String, serde_json::Value>,
+    /// The same for CapacityBuffers.
+    pub(crate) buffer_patches: BTreeMap<String, serde_json::Value>,
 }
 
 impl Reporter {
     pub(crate) fn report(&mut self, observed: &Observed<'_>) -> NodesReport {
-        let mut workloads = Workloads::new(observed, requests::templates(observed));
+        let mut templates = requests::templates(observed);
+        templates.extend(buffers::templates(observed));
+        let mut workloads = Workloads::new(observed, templates);
         let demands = Demands::new(observed, &mut workloads);
+        let spare = Spare::new(observed, &workloads);
 
         let mut usages = Usages::default();
         for (shape, pods) in demands.pending() {
             usages.add_requested(shape, pods);
         }
+        for (shape, buffer) in spare.reports() {
+            usages.add_buffer(shape, buffer);
+        }
 
         let mut report = self.report_workloads(observed, &workloads, usages);
         self.request_patches = demands.finish(observed, &mut report);
+        self.buffer_patches = spare.patches(observed, &report);
         report
     }
 

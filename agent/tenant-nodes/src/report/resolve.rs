@@ -32,7 +32,7 @@ pub(crate) struct Resolved<'a> {
 /// The pods and DaemonSets of a cluster.
 pub(crate) struct Workloads<'a> {
     pub(crate) pods: Vec<Resolved<'a>>,
-    /// The PodTemplates of ProvisioningRequests.
+    /// The PodTemplates of ProvisioningRequests and CapacityBuffers.
     pub(crate) templates: Vec<Resolved<'a>>,
     pub(crate) daemon_sets: Vec<Arc<Shape>>,
     /// False if a limit hides a relation between pods.

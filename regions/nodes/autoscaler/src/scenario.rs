@@ -8,7 +8,7 @@ use hanse_api::name::project_namespace;
 use hanse_api::nodes::labels::{GPU_MODEL, NODE_TYPE, ZONE};
 use hanse_api::nodes::pool::{Disruption, Pool};
 use hanse_api::nodes::pool_set::NodePoolSetStatus;
-use hanse_api::nodes::report::{NodesReport, PendingPods, PodShape, Relation, Spread, TopologyRule};
+use hanse_api::nodes::report::{BufferReport, NodesReport, PendingPods, PodShape, Relation, Spread, TopologyRule};
 use hanse_api::nodes::{GpuReservation, Labels, NodeClaim, NodeProfile, NodeType, amount};
 use hanse_api::{ObjectMeta, Timestamp};
 use std::time::Duration;
@@ -83,6 +83,16 @@ impl Scenario {
         };
         self.report.shapes.insert(id.to_owned(), shape);
         self.report.pending.insert(id.to_owned(), pods);
+    }
+
+    /// Adds a CapacityBuffer for pods of a shape.
+    pub fn add_buffer(&mut self, id: &str, shape: PodShape, replicas: u32) {
+        self.report.shapes.insert(id.to_owned(), shape);
+        self.report.buffers.push(BufferReport {
+            name: format!("default/buffer-{}", self.report.buffers.len()),
+            shape: id.to_owned(),
+            replicas,
+        });
     }
 
     /// Sets the pending replicas of workload `index`, which spread over three zones and do not share a node.

@@ -47,6 +47,7 @@ pub(crate) fn derive(cache: &NodesCache, key: &ObjectRef, sealer: &Sealer) -> Op
         nodes: nodes.collect(),
         device_types: device_types(&all(&cache.types), &settings.pools, &claims),
         notices: waiting.iter().map(notice).collect(),
+        buffers: status.map(|status| status.buffers.clone()).unwrap_or_default(),
         addons: settings.addons.clone(),
     })
 }

@@ -215,7 +215,9 @@ pub(crate) fn waiting_for(index: &Index<String>, namespace: &str, is_shared: boo
 
 /// Returns true if a machine that another tenant cluster releases may help.
 pub(crate) fn is_blocked(status: &NodePoolSetStatus) -> bool {
-    status.waiting.iter().any(|pods| pods.is_blocked) || status.pools.iter().any(|pool| !pool.reason.is_empty())
+    status.waiting.iter().any(|pods| pods.is_blocked)
+        || status.buffers.iter().any(|buffer| buffer.is_blocked)
+        || status.pools.iter().any(|pool| !pool.reason.is_empty())
 }
 
 /// Returns what the occupancy reads of a claim, or `None` if it has no machine.

@@ -1,4 +1,4 @@
-import { CircleDashed, HardDrive, Plus, TriangleAlert } from 'lucide-react';
+import { CircleCheck, CircleDashed, HardDrive, Plus, TriangleAlert } from 'lucide-react';
 import { useMemo } from 'react';
 import { useList, useObject } from '@/api/live';
 import type { Tenant } from '@/api/resources';
@@ -70,6 +70,7 @@ export function NodesTab({ tenant }: { tenant: Tenant }) {
         <Notice tone="neutral">This tenant cluster sleeps. Its pools claim no nodes until it wakes.</Notice>
       )}
       <Waiting groups={data?.status?.waiting} />
+      <Buffers buffers={data?.status?.buffers} />
       <NodeRollout tenant={tenant} />
       {/* The autoscaler creates the object with its first plan. */}
       <Pools tenant={tenant} status={data?.status} error={error?.code === 404 ? undefined : error} />
@@ -119,6 +120,30 @@ function Waiting({ groups = [] }: { groups: Status['waiting'] }) {
             {message && sentence(message)}
           </FeedItem>
         ))}
+      </Feed>
+    </Card>
+  );
+}
+
+function Buffers({ buffers = [] }: { buffers: Status['buffers'] }) {
+  if (buffers.length === 0) return null;
+  return (
+    <Card title="Spare capacity" flush>
+      <Feed>
+        {buffers.map(({ name = '', ready = 0, replicas = 0, isBlocked, message }) => {
+          const progress = ready < replicas ? CircleDashed : CircleCheck;
+          return (
+            <FeedItem
+              key={name}
+              icon={isBlocked ? TriangleAlert : progress}
+              tone={isBlocked ? 'warning' : 'neutral'}
+              title={excerpt(name)}
+              note={`Space for ${ready} of ${plural(replicas, 'pod')}`}
+            >
+              {message && sentence(message)}
+            </FeedItem>
+          );
+        })}
       </Feed>
     </Card>
   );

@@ -9,7 +9,7 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::NODE_POOL_SETS;
 use hanse_api::name::project_namespace;
 use hanse_api::nodes::NodeClaim;
-use hanse_api::nodes::pool_set::{PoolStatus, REQUEST_PREFIX, Rollout, WaitingPods};
+use hanse_api::nodes::pool_set::{BufferStatus, PoolStatus, REQUEST_PREFIX, Rollout, WaitingPods};
 use hanse_local::error::Result;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -20,6 +20,7 @@ pub(super) struct Overview {
     pub(super) pools: Vec<PoolStatus>,
     pub(super) claims: Vec<Served<NodeClaim>>,
     pub(super) waiting: Vec<WaitingPods>,
+    pub(super) buffers: Vec<BufferStatus>,
     pub(super) rollout: Rollout,
 }
 
@@ -38,6 +39,7 @@ pub(super) struct Entry {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Section {
     WaitingPods,
+    Buffers,
     BlockedPools,
     Claims,
     OutdatedNodes,
@@ -61,13 +63,14 @@ impl Overview {
             pools: status.pools,
             claims,
             waiting: status.waiting,
+            buffers: status.buffers,
             rollout: status.rollout,
         })
     }
 
-    /// Returns true if there is no node, and neither a pod nor a static pool waits for one.
+    /// Returns true if there is no node, and no pod, buffer or static pool waits for one.
     pub(super) fn is_idle(&self) -> bool {
-        self.claims.is_empty() && self.waiting.is_empty() && !self.has_static_nodes()
+        self.claims.is_empty() && self.waiting.is_empty() && self.buffers.is_empty() && !self.has_static_nodes()
     }
 
     /// Returns true if a static pool keeps at least one node.
@@ -76,7 +79,7 @@ impl Overview {
         self.pools.iter().any(wants_nodes)
     }
 
-    /// Renders a table each for the pools, the claims and the pending pods, if there are any.
+    /// Renders a table each for the pools, the claims, the pending pods and the buffers, if there are any.
     pub(super) fn render(&self, now: Timestamp, wide: bool, paint: Painter) -> String {
         let mut sections = Vec::new();
         if !self.pools.is_empty() {
@@ -95,6 +98,18 @@ impl Overview {
                     pods.count.to_string(),
                     pods.reason.clone(),
                     pods.message.clone(),
+                ]
+            });
+            sections.push(table.render(paint));
+        }
+
+        if !self.buffers.is_empty() {
+            let table = Table::of(&["BUFFER", "READY", "REASON", "MESSAGE"], &self.buffers, |buffer| {
+                vec![
+                    buffer.name.clone(),
+                    format!("{}/{}", buffer.ready, buffer.replicas),
+                    buffer.reason.clone(),
+                    buffer.message.clone(),
                 ]
             });
             sections.push(table.render(paint));
@@ -155,6 +170,11 @@ impl Overview {
             );
         }
 
+        for buffer in &self.buffers {
+            let entry = buffer_entry(buffer);
+            entries.insert((Section::Buffers, buffer.name.clone()), entry);
+        }
+
         for pool in self.pools.iter().filter(|pool| !pool.reason.is_empty()) {
             let entry = Entry {
                 subject: format!("pool/{}", pool.name),
@@ -190,6 +210,23 @@ impl Overview {
     }
 }
 
+fn buffer_entry(buffer: &BufferStatus) -> Entry {
+    let state = if buffer.is_blocked {
+        "Blocked"
+    } else if buffer.ready < buffer.replicas {
+        "Pending"
+    } else {
+        "Ready"
+    };
+    let space = format!("space for {} of {} pods", buffer.ready, buffer.replicas);
+    Entry {
+        subject: format!("capacitybuffer/{}", buffer.name),
+        state: state.to_owned(),
+        detail: tables::join(&[&space, &buffer.reason, &buffer.message], ": "),
+        final_state: None,
+    }
+}
+
 fn claim_detail(claim: &NodeClaim) -> String {
     let mut detail = tables::message(claim);
     if tables::phase(claim) == "Available" && detail.is_empty() {
@@ -209,6 +246,7 @@ mod tests {
     fn overview(claims: &[Value], waiting: Value) -> Overview {
         Overview {
             pools: Vec::new(),
+            buffers: Vec::new(),
             rollout: Rollout::default(),
             claims: serde_json::from_value(json!(claims)).unwrap(),
             waiting: serde_json::from_value(waiting).unwrap(),

@@ -25,6 +25,10 @@ pub(super) fn gang_key(gang: &str) -> String {
     format!("gang/{gang}")
 }
 
+pub(super) fn buffer_key(shape: &str) -> String {
+    format!("buffer/{shape}")
+}
+
 pub(super) fn replacement_key(node: &str) -> String {
     format!("replace/{node}")
 }

@@ -16,7 +16,7 @@ use hanse_api::nodes::properties::resolve;
 use hanse_api::nodes::scheduling::Taint;
 use hanse_api::nodes::{Labels, NodeType, amount};
 use hanse_api::quantity::Quantity;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Key in a pool's `limits` for the number of its nodes.
 const NODES: &str = "nodes";
@@ -46,6 +46,13 @@ impl Offering<'_> {
     pub(super) fn holds(&self, shapes: &Shapes<'_>, pods: &[Pods]) -> bool {
         (!self.has_gpu || pods.iter().all(|(shape, _)| shapes.all[*shape].wants_gpu))
             && shapes.holds(&self.space, &self.labels, &self.taints, pods)
+    }
+
+    /// Returns true if a machine counts against one of `limits`.
+    pub(super) fn counts_against(&self, limits: &BTreeSet<usize>) -> bool {
+        self.needs
+            .iter()
+            .any(|(limit, need)| *need > 0 && limits.contains(limit))
     }
 }
 
@@ -188,6 +195,22 @@ impl<'a> Catalog<'a> {
     pub(super) fn dynamic(&self) -> Vec<usize> {
         let is_dynamic = |index: &usize| self.offerings[*index].pool.quantity.is_none();
         (0..self.offerings.len()).filter(is_dynamic).collect()
+    }
+
+    /// Returns true if a limit holds pods back with this reason.
+    pub(super) fn has_limit(&self, reason: &str) -> bool {
+        self.blockers.iter().any(|blocker| blocker.reason == reason)
+    }
+
+    /// Returns the limits of `offering` that have this reason, and that the release of other machines could open.
+    pub(super) fn shared_limits(&self, offering: &Offering<'_>, reason: &str) -> Vec<usize> {
+        let is_shared = |limit: usize, need: u64| {
+            // A limit that is closed for now, as by the pause of a pool, counts no machines.
+            let total = self.totals.0[limit];
+            self.blockers[limit].reason == reason && need <= total && total < u64::MAX
+        };
+        let needs = offering.needs.iter().filter(|(limit, need)| is_shared(*limit, *need));
+        needs.map(|(limit, _)| *limit).collect()
     }
 
     /// Returns why the cheapest of `offerings` cannot be claimed. Types that the project may use take precedence.

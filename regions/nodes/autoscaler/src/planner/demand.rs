@@ -99,7 +99,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns why no node can be planned for the pods of a shape, whatever the pools offer.
-    fn unsupported(&self, shape: usize, spec: &PodShape) -> Option<Blocker> {
+    pub(super) fn unsupported(&self, shape: usize, spec: &PodShape) -> Option<Blocker> {
         if spec.lacks_volume {
             let message = format!(
                 "no node would help, because {}; correct the pod's claimName, or see `kubectl describe pvc`",

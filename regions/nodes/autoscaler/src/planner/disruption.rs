@@ -37,6 +37,9 @@ impl<'a> Planner<'a> {
         for pool in self.input.pools {
             self.roll_out(pool, &mut effort);
         }
+        // Spare capacity must not keep an outdated node, but it keeps any other.
+        self.keep_spare_capacity();
+
         let pools = self.input.pools.iter().filter(|pool| pool.quantity.is_none());
         for pool in pools.clone() {
             self.consolidate(pool, Candidates::WithReplacement, &mut effort);

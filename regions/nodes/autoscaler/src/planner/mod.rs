@@ -5,6 +5,7 @@
 //! - `layout`, `packer`, `related`: trial placements, and the search for the cheapest new nodes; `packing`: its result.
 //! - `failures`, `backoff`: claims that failed, repair, and the pauses after failures.
 //! - `static_pools`, `demand`, `gangs`, `requests`: new claims.
+//! - `buffers`: spare capacity.
 //! - `disruption`, `relocation`, `removal`: which nodes go, where their pods go, and the steps of a removal.
 //! - `arrivals`: the nodes that are kept for evicted pods.
 //! - `drift`, `rollout`: which nodes are outdated, and the order of their replacement.
@@ -13,6 +14,7 @@
 mod arrivals;
 mod backoff;
 mod bins;
+mod buffers;
 mod catalog;
 mod demand;
 mod disruption;

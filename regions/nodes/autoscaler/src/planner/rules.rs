@@ -252,11 +252,16 @@ fn groups(shapes: &Shapes<'_>, report: &NodesReport) -> BTreeMap<u64, Group> {
         .pending
         .iter()
         .filter_map(|(id, pods)| Some((shapes.index_of(id)?, pods.count)));
+    let placeholders = report
+        .buffers
+        .iter()
+        .filter_map(|buffer| Some((shapes.index_of(&buffer.shape)?, buffer.replicas)));
     let daemons = shapes.daemon_sets.iter().map(|shape| (*shape, u32::MAX));
     let mut totals = vec![1_u32; shapes.all.len()];
     for (shape, count) in nodes
         .flat_map(|node| shapes.all_pods_of(node))
         .chain(pending)
+        .chain(placeholders)
         .chain(daemons)
     {
         totals[shape] = totals[shape].saturating_add(count);

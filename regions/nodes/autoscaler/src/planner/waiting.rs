@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Time after which a pod that fits a node and is still pending counts as rejected by the scheduler.
-const REJECTION_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+pub(super) const REJECTION_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// First pause of rejected pods for which an empty node was kept.
-const REJECTION_BACKOFF: Duration = Duration::from_secs(10 * 60);
+pub(super) const REJECTION_BACKOFF: Duration = Duration::from_secs(10 * 60);
 pub(super) const REJECTED: &str = "SchedulerRejected";
 
 /// The pending pods of one shape.

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
 mod arrivals;
+mod buffers;
 mod disruption;
 mod drift;
 mod failures;

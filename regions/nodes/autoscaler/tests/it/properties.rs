@@ -81,6 +81,22 @@ proptest! {
     }
 
     #[test]
+    fn buffers_get_their_nodes_in_one_plan(mut s in scenarios(12, 30)) {
+        for (id, pods) in std::mem::take(&mut s.report.pending) {
+            let shape = s.report.shapes[&id].clone();
+            s.add_buffer(&id, shape, pods.count);
+        }
+        s.step();
+        prop_assert!(s.plan().create.is_empty());
+
+        (0..s.claims.len()).for_each(|claim| initialize(&mut s, claim));
+        wait(&mut s, 3600);
+        let plan = s.plan();
+        prop_assert!(plan.create.is_empty());
+        prop_assert!(plan.status.buffers.iter().all(|buffer| buffer.ready == buffer.replicas));
+    }
+
+    #[test]
     fn initialized_nodes_cause_no_claim_while_their_pods_are_still_pending(mut s in scenarios(12, 30)) {
         s.step();
         (0..s.claims.len()).step_by(2).for_each(|claim| initialize(&mut s, claim));
