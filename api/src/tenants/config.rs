@@ -79,7 +79,7 @@ pub struct TenantConfig {
     pub resource_quota: BTreeMap<String, String>,
     /// Private nodes and their pools. `None` unless `privateNodes.enabled` is true.
     pub private_nodes: Option<crate::nodes::pool::PrivateNodes>,
-    /// Settings of its host name. `None` unless `controlPlane.hostName` is enabled and valid.
+    /// Settings of its host name. `None` unless `controlPlane.hostName` or `accessPoint` enables it, and it is valid.
     pub host_name: Option<super::host_name::HostNameSettings>,
     /// Automatic sleep.
     pub sleep: AutoSleep,
@@ -114,10 +114,12 @@ impl TenantConfig {
             Value::Null
         }));
 
+        // A `vcluster.yaml` that cannot be read may restrict the addresses of the host name.
+        let has_access_point = definition.access_point.ingress.enabled && errors.is_empty();
         let mut config = Self {
             kubernetes_version: control_plane::version(&mut values),
             control_plane: control_plane::settings(&mut values),
-            host_name: host_name::read(&mut values),
+            host_name: host_name::read(&mut values, has_access_point),
             sleep: lifecycle::sleep(&mut values),
             snapshots: snapshots::read(&mut values),
             prevent_deletion: values.boolean("deletion.prevent").unwrap_or_default(),

@@ -45,6 +45,9 @@ pub struct Definition {
     /// Roles inside the tenant cluster.
     #[serde(skip_serializing_if = "is_default")]
     pub access: InstanceRoles,
+    /// Access to the tenant cluster at a host name of its own.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access_point: AccessPoint,
     /// Fields that Hanse does not implement. They are reported as unsupported.
     #[serde(flatten, deserialize_with = "without_empty_objects")]
     #[schemars(skip)]
@@ -81,6 +84,24 @@ impl Definition {
     pub fn to_value(&self) -> Value {
         json!(self)
     }
+}
+
+/// Access to a tenant cluster at a host name of its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct AccessPoint {
+    /// The host name. The gateway serves it, so no Ingress is created.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ingress: AccessPointIngress,
+}
+
+/// The host name of a tenant cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct AccessPointIngress {
+    /// If true, it has a host name, as with `controlPlane.hostName.enabled` in `vcluster.yaml`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub enabled: bool,
 }
 
 /// Labels and annotations for another object.
@@ -270,7 +291,6 @@ fn extend_schema(schema: &mut Schema) {
     add_preserved_fields(
         schema,
         &[
-            ("accessPoint", "object", "Access through an ingress. It has no effect."),
             ("forwardToken", "boolean", "Forwards tokens. It has no effect."),
             ("forwardTokenMode", "string", "Only `Off` is supported."),
             ("pro", "object", "Licensed features. It has no effect."),

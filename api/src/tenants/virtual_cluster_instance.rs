@@ -224,7 +224,7 @@ pub struct VciStatus {
     /// Issuer of its service account tokens, for OpenID Connect discovery. Empty for a vCluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub service_account_issuer: String,
-    /// URL of its host name, which also accepts client certificates. Empty unless `controlPlane.hostName` is enabled.
+    /// URL of its host name, which also accepts client certificates. Empty unless the host name is enabled.
     #[serde(rename = "directURL", skip_serializing_if = "String::is_empty")]
     pub direct_url: String,
     /// True if the cluster's API is reachable through its agent.

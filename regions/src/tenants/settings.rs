@@ -92,7 +92,7 @@ fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Opt
         return Some(Condition::no(SPEC_SUPPORTED, "AddressesWithheld", message));
     }
     if config.host_name.is_some() && tenant.status.direct_url.is_empty() {
-        let message = "controlPlane.hostName has no effect; ask an administrator to set gateway.tenant_domain";
+        let message = "it cannot get a host name; ask an administrator to set gateway.tenant_domain";
         return Some(Condition::no(SPEC_SUPPORTED, "NoTenantDomain", message));
     }
     compatibility::condition(config.unsupported_fields(tenant))

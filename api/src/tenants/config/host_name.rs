@@ -7,12 +7,18 @@ use serde_json::json;
 use std::net::IpAddr;
 
 const SECTION: &str = "controlPlane.hostName";
+const ENABLED: &str = "controlPlane.hostName.enabled";
 const SOURCES: &str = "controlPlane.hostName.allowedSources";
 
 /// Reads the section. Any mistake in it turns the host name off, because it might otherwise admit every address.
-pub(super) fn read(values: &mut Reader) -> Option<HostNameSettings> {
+/// `has_access_point` is true if the definition enables the host name as in vCluster Platform.
+pub(super) fn read(values: &mut Reader, has_access_point: bool) -> Option<HostNameSettings> {
     let known_errors = values.errors.len();
-    let is_enabled = values.boolean("controlPlane.hostName.enabled").unwrap_or_default();
+    let is_enabled = values.boolean(ENABLED).unwrap_or(has_access_point);
+    if has_access_point && !is_enabled {
+        let reason = "false: accessPoint.ingress.enabled turns the host name on; remove one of the two";
+        values.reject::<()>(ENABLED, reason);
+    }
     let is_restricted = values.peek(SECTION).get("allowedSources").is_some();
 
     let mut allowed_sources = Vec::new();
@@ -72,6 +78,27 @@ mod tests {
             let allows = config.host_name.is_some_and(|settings| settings.allows(client));
             assert_eq!((allows, config.errors.len()), (is_allowed, errors), "{section}");
             assert!(config.unsupported.is_empty(), "{section}");
+        }
+    }
+
+    #[test]
+    fn access_point_enables_the_host_name_within_its_allowed_sources() {
+        for (values, is_allowed, errors) in [
+            ("", true, 0),
+            ("controlPlane: {hostName: {enabled: true}}", true, 0),
+            ("controlPlane: {hostName: {allowedSources: [192.0.2.1]}}", true, 0),
+            ("controlPlane: {hostName: {allowedSources: [192.0.2.2]}}", false, 0),
+            ("controlPlane: {hostName: {enabled: false}}", false, 1),
+            ("controlPlane: {hostName: {allowedSources: [192.0.2.2]", false, 1),
+        ] {
+            let document = json!({
+                "accessPoint": { "ingress": { "enabled": true } }, "helmRelease": { "values": values },
+            });
+            let config = TenantConfig::parse(&serde_json::from_value(document).unwrap());
+            let client = "192.0.2.1".parse().unwrap();
+            let allows = config.host_name.is_some_and(|settings| settings.allows(client));
+            assert_eq!((allows, config.errors.len()), (is_allowed, errors), "{values}");
+            assert!(config.unsupported.is_empty(), "{values}");
         }
     }
 

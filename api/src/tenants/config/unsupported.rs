@@ -18,12 +18,7 @@ const MAX_EXAMINED: usize = 4 * MAX_FINDINGS;
 /// Reason why the fields of the chart are not needed.
 pub(super) const NO_CHART: &str = "only the helm runtime installs a chart";
 /// Prefixes of the other fields of a definition, each with what it means that they have no effect.
-const DEFINITION_RULES: [(&str, Impact, &str); 5] = [
-    (
-        "accessPoint.",
-        Impact::Lost,
-        "clients connect through Hanse's gateway; use `hanse connect` or controlPlane.hostName",
-    ),
+const DEFINITION_RULES: [(&str, Impact, &str); 4] = [
     (
         "forwardToken",
         Impact::Harmless,
@@ -38,8 +33,9 @@ const DEFINITION_RULES: [(&str, Impact, &str); 5] = [
     ),
 ];
 /// Fields of a definition that are implemented.
-const IMPLEMENTED: [&str; 7] = [
+const IMPLEMENTED: [&str; 8] = [
     "access",
+    "accessPoint",
     "helmRelease.values",
     "instanceTemplate",
     "metadata",
