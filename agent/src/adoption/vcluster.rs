@@ -45,6 +45,11 @@ const UNSUPPORTED_VALUES: [&str; 7] = [
     "privateNodes.enabled",
     "sync.toHost.namespaces.enabled",
 ];
+/// Values with which a vCluster keeps its objects outside its release.
+const EXTERNAL_STORES: [&str; 2] = [
+    "controlPlane.backingStore.database.external.enabled",
+    "controlPlane.backingStore.etcd.external.enabled",
+];
 
 /// The deployed revision of a vCluster's release. It has no `Debug`, because values can contain passwords.
 pub(crate) struct Release {
@@ -75,14 +80,40 @@ struct VersionInfo {
 }
 
 impl Release {
-    /// Returns true if the value at `path`, whose parts are separated by dots, turns something on.
+    /// Returns the value at `path`, whose parts are separated by dots.
+    fn value(&self, path: &str) -> &Value {
+        path.split('.').fold(&self.values, |value, key| &value[key])
+    }
+
+    /// Returns true if the value at `path` turns something on.
     pub(super) fn sets(&self, path: &str) -> bool {
-        match path.split('.').fold(&self.values, |value, key| &value[key]) {
+        match self.value(path) {
             Value::Null | Value::Bool(false) => false,
             Value::String(text) => !text.is_empty(),
             Value::Object(fields) => !fields.is_empty(),
             _ => true,
         }
+    }
+
+    /// Returns true if the vCluster's objects end with a pod.
+    fn has_ephemeral_state(&self) -> bool {
+        if EXTERNAL_STORES.into_iter().any(|path| self.sets(path)) {
+            return false;
+        }
+
+        let owner = if self.sets("controlPlane.backingStore.etcd.deploy.enabled") {
+            "controlPlane.backingStore.etcd.deploy"
+        } else {
+            "controlPlane"
+        };
+        let persistence = self.value(&format!("{owner}.statefulSet.persistence"));
+        if let Some(volume) = persistence["dataVolume"].get(0) {
+            return volume.get("emptyDir").is_some() || volume.get("ephemeral").is_some();
+        }
+
+        let is_enabled = &persistence["volumeClaim"]["enabled"];
+        let is_disabled = is_enabled.as_bool() == Some(false) || is_enabled.as_str() == Some("false");
+        is_disabled && persistence["volumeClaimTemplates"].get(0).is_none()
     }
 
     /// Returns the reason why the `helm` runtime cannot manage this release, with the remedy.
@@ -102,6 +133,14 @@ impl Release {
             let limit = format_bytes(MAX_VALUES_BYTES as u64);
             return Some(format!(
                 "the values of release {name} exceed {limit}; remove those that are defaults"
+            ));
+        }
+
+        // An empty vCluster also deletes the host's copies of the claims that it had.
+        if self.has_ephemeral_state() {
+            return Some(format!(
+                "release {name} keeps its data in no persistent volume, so a sleep or an upgrade would lose it; add it \
+                 as an external tenant cluster instead"
             ));
         }
 
@@ -221,4 +260,39 @@ fn decode(secret: &Secret) -> Option<Revision> {
     let compressed = STANDARD.decode(&secret.data.as_ref()?.get("release")?.0).ok()?;
     let json = GzDecoder::new(compressed.as_slice()).take(MAX_REVISION_BYTES);
     serde_json::from_reader(BufReader::new(json)).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn release_whose_data_ends_with_a_pod_is_refused() {
+        let no_claim = json!({"persistence": {"volumeClaim": {"enabled": false}}});
+        let volume = |source: &str| json!({"persistence": {"dataVolume": [{"name": "data", source: {}}]}});
+        let external = json!({"database": {"external": {"enabled": true}}});
+        let etcd = |set: &Value| json!({"etcd": {"deploy": {"enabled": true, "statefulSet": set}}});
+
+        for (control_plane, is_refused) in [
+            (json!({}), false),
+            (json!({"statefulSet": no_claim}), true),
+            (json!({"statefulSet": volume("emptyDir")}), true),
+            (json!({"statefulSet": volume("persistentVolumeClaim")}), false),
+            (json!({"statefulSet": no_claim, "backingStore": external}), false),
+            (
+                json!({"statefulSet": no_claim, "backingStore": etcd(&json!({}))}),
+                false,
+            ),
+            (json!({"backingStore": etcd(&no_claim)}), true),
+        ] {
+            let release = Release {
+                name: "shop".to_owned(),
+                chart_version: "0.36.1".to_owned(),
+                values: json!({"controlPlane": control_plane}),
+                is_changing: false,
+            };
+            assert_eq!(release.problem().is_some(), is_refused, "{control_plane}");
+        }
+    }
 }
