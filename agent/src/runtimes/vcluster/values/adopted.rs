@@ -1,11 +1,22 @@
 //! The values of an adopted vCluster. Those that its release had take the place of all defaults.
 
-use super::{Config, Defaults, merge, set_version};
+use super::{Config, Defaults, set_version};
 use crate::runtimes::hosted::error::Error;
 use crate::runtimes::hosted::observed::{ANNOTATION_FINGERPRINT, Observed};
 use hanse_api::fleet::intent::{ChartRef, HelmConfig};
 use hanse_api::tenants::kubernetes_version::Version;
 use serde_json::Value;
+
+/// The values that say where a vCluster has its data, each as the JSON pointer of its section and its key. With others,
+/// it would start empty.
+const STORE_VALUES: [(&str, &str); 4] = [
+    ("/controlPlane", "backingStore"),
+    ("/controlPlane/statefulSet/persistence", "dataVolume"),
+    ("/controlPlane/statefulSet/persistence", "volumeClaim"),
+    ("/controlPlane/statefulSet/persistence", "volumeClaimTemplates"),
+];
+/// The lists that are extended instead of replaced. They can hold the keys and the credentials for the data.
+const EXTENDED_LISTS: [&str; 4] = ["addVolumeMounts", "addVolumes", "env", "extraArgs"];
 
 impl Config {
     /// Returns the configuration of a release that the agent has found running.
@@ -49,10 +60,16 @@ impl Defaults {
         desired: &HelmConfig,
         running: Option<Version>,
     ) -> Result<Config, Error> {
-        let own = Value::from(desired.values.clone());
+        let mut own = Value::from(desired.values.clone());
+        for (section, key) in STORE_VALUES {
+            if let Some(Value::Object(section)) = own.pointer_mut(section) {
+                section.remove(key);
+            }
+        }
+
         let version = self.choose_version(&own, running.or(Some(found.version)))?;
         let mut values = found.values.clone();
-        merge(&mut values, own);
+        add(&mut values, own);
         set_version(&mut values, version);
 
         let mut unchanged = found.values.clone();
@@ -67,6 +84,26 @@ impl Defaults {
             version,
             values,
         })
+    }
+}
+
+/// Merges `own` into the values of a release. Unlike helm's merge, it removes no section of those.
+fn add(values: &mut Value, own: Value) {
+    match (values, own) {
+        (Value::Object(values), Value::Object(own)) => {
+            for (key, value) in own {
+                let is_extended = EXTENDED_LISTS.contains(&key.as_str());
+                match (values.entry(key).or_insert(Value::Null), value) {
+                    (Value::Array(items), Value::Array(mut added)) if is_extended => {
+                        added.retain(|item| !items.contains(item));
+                        items.append(&mut added);
+                    }
+                    (existing, value) => add(existing, value),
+                }
+            }
+        }
+        (Value::Object(_) | Value::Array(_), Value::Null) => {}
+        (values, own) => *values = own,
     }
 }
 
@@ -111,6 +148,34 @@ mod tests {
                 .resolve_adopted(&found, &desired("0.30.1", "v1.35.0"), None)
                 .is_err()
         );
+    }
+
+    #[test]
+    fn definition_cannot_separate_a_release_from_its_data() {
+        let args = |args: Value| json!({"k8s": {"apiServer": {"extraArgs": args}}});
+        let claim = |is_enabled: bool| json!({"persistence": {"volumeClaim": {"enabled": is_enabled}}});
+        let key = "--encryption-provider-config=/key";
+        let found = found(json!({"controlPlane": {"statefulSet": claim(true), "distro": args(json!([key]))}}));
+
+        for (own, expected_args) in [
+            (json!({"statefulSet": claim(false)}), json!([key])),
+            (json!({"statefulSet": null, "distro": args(Value::Null)}), json!([key])),
+            (
+                json!({"backingStore": {"etcd": {"deploy": {"enabled": true}}}}),
+                json!([key]),
+            ),
+            (json!({"distro": args(json!(["--v=2"]))}), json!([key, "--v=2"])),
+            (json!({"distro": args(json!([key]))}), json!([key])),
+        ] {
+            let desired = json!({"chart": {"version": "0.30.1"}, "values": {"controlPlane": own}});
+            let desired: HelmConfig = serde_json::from_value(desired).unwrap();
+            let config = defaults("").resolve_adopted(&found, &desired, None).unwrap();
+
+            let plane = &config.values["controlPlane"];
+            assert_eq!(plane["statefulSet"], claim(true), "{own}");
+            assert!(plane["backingStore"].is_null(), "{own}");
+            assert_eq!(plane["distro"]["k8s"]["apiServer"]["extraArgs"], expected_args);
+        }
     }
 
     #[test]
