@@ -160,8 +160,8 @@ pub(crate) fn start(
             metrics,
         };
         tokio::select! {
-            () = Box::pin(shared.dispatch(&client, applied.clone())) => Ok(()),
-            never = Box::pin(shared.keep_counting(&applied)) => match never {},
+            () = Box::pin(shared.dispatch(&client, applied)) => Ok(()),
+            never = Box::pin(shared.keep_counting()) => match never {},
         }
     });
 }
@@ -250,18 +250,13 @@ impl Shared {
     }
 
     /// Reads the metrics of the ingress controllers, while a site has routes.
-    async fn keep_counting(&self, applied: &AppliedIntent) -> Infallible {
+    async fn keep_counting(&self) -> Infallible {
         let clock = &self.host.clock;
         let mut counter = Counter::default();
         loop {
             if self.counts.receiver_count() > 0 {
-                // A customer could forge the metrics of any site.
-                let mut namespaces = self.config.controller_namespaces.clone();
-                for site in current_sites(applied) {
-                    namespaces.retain(|namespace| *namespace != site.namespace);
-                }
-
-                let round = scrape::all(&self.api, &namespaces, &self.config.controller_selector).await;
+                let namespaces = &self.config.controller_namespaces;
+                let round = scrape::all(&self.api, namespaces, &self.config.controller_selector).await;
                 if round.has_failed {
                     self.metrics.scrape_failures.inc();
                 }

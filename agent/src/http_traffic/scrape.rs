@@ -1,17 +1,18 @@
 //! Reads the metrics of the pods of ingress controllers.
 
 use super::counts::{Round, Sample};
+use crate::connected_cluster::host_namespace;
 use bytes::Bytes;
 use futures::future::join_all;
 use hanse_base::BoxError;
 use hanse_base::clock::timeout;
-use hanse_k8s::{ApiClient, Lines, Selection};
+use hanse_k8s::{ApiClient, ApiError, Lines, Selection, optional};
 use http::Request;
 use http::header::HOST;
 use http_body_util::Empty;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Namespace, Pod};
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -42,22 +43,39 @@ impl Controller {
     }
 }
 
+/// Adds the running pods of `namespace` that match `selector` to `controllers`.
+async fn find_controllers(
+    api: &ApiClient,
+    namespace: &str,
+    selector: &str,
+    controllers: &mut Vec<Controller>,
+) -> Result<(), ApiError> {
+    // A customer could forge the metrics of any site. The labels decide, because a site can name any namespace.
+    let found: Option<Namespace> = optional(api.get(&format!("/api/v1/namespaces/{namespace}")).await)?;
+    if found.is_none_or(|found| host_namespace::owner_uid(&found).is_some()) {
+        return Ok(());
+    }
+
+    let pods = Selection::<Pod>::of(Some(namespace)).labels(selector);
+    let pods = pods.with("fieldSelector", "status.phase=Running");
+    let add = |pod: Pod| {
+        controllers.extend(Controller::of(pod));
+        if controllers.len() > MAX_PODS {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    };
+    api.for_each(&pods, add).await?;
+    Ok(())
+}
+
 /// Reads the running pods in `namespaces` that match `selector`.
 pub(super) async fn all(api: &ApiClient, namespaces: &[String], selector: &str) -> Round {
     let mut round = Round::default();
     let mut controllers: Vec<Controller> = Vec::new();
     for namespace in namespaces {
-        let pods = Selection::<Pod>::of(Some(namespace.as_str())).labels(selector);
-        let pods = pods.with("fieldSelector", "status.phase=Running");
-        let add = |pod: Pod| {
-            controllers.extend(Controller::of(pod));
-            if controllers.len() > MAX_PODS {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            }
-        };
-        if let Err(error) = api.for_each(&pods, add).await {
+        if let Err(error) = find_controllers(api, namespace, selector, &mut controllers).await {
             tracing::warn!(namespace, %error, "cannot list the pods of ingress controllers");
             round.has_failed = true;
         }

@@ -2,6 +2,7 @@
 
 use super::listener::{self, Answer, Visitors};
 use super::routes::Routes;
+use super::scrape;
 use super::slices::{Phase, Slices};
 use crate::metrics::HttpTrafficMetrics;
 use hanse_agent_testing::ApiServer;
@@ -131,6 +132,29 @@ async fn routed_services_lead_to_the_agent_from_the_sleep_until_their_pods_are_r
     slices.withdraw().await.unwrap();
     assert_eq!(redirections(api).await, "");
     api.get_metadata(&format!("{SLICES}/web-pods")).await.unwrap();
+
+    Box::pin(metrics_are_not_read_in_the_namespace_of_a_site(api)).await;
+}
+
+async fn metrics_are_not_read_in_the_namespace_of_a_site(api: &ApiClient) {
+    for (name, labels, expected) in [
+        ("proxy", json!({}), 1),
+        ("site", json!({ "hanse.dev/owner-uid": "a" }), 0),
+    ] {
+        let namespace = json!({ "metadata": { "name": name, "labels": labels } });
+        api.create("/api/v1/namespaces", &namespace).await.unwrap();
+
+        let pods = format!("/api/v1/namespaces/{name}/pods");
+        let container = json!({ "name": "a", "image": "a", "ports": [{ "name": "metrics", "containerPort": 1 }] });
+        let metadata = json!({ "name": "a", "labels": { "app": "proxy" } });
+        let pod = json!({ "metadata": metadata, "spec": { "containers": [container] } });
+        api.create(&pods, &pod).await.unwrap();
+        let status = json!({ "status": { "phase": "Running", "podIP": "127.0.0.1" } });
+        api.merge(&format!("{pods}/a/status"), &status).await.unwrap();
+
+        let round = scrape::all(api, &[name.to_owned()], "app=proxy").await;
+        assert_eq!(round.samples.len(), expected, "{name}");
+    }
 }
 
 /// Starts the listener of a site in the project `project`. All sites prefer the same port.
