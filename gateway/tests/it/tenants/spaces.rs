@@ -166,6 +166,13 @@ async fn only_administrators_decide_the_names_of_host_namespaces() {
 }
 
 #[tokio::test]
+async fn space_that_claims_to_be_external_cannot_choose_its_namespace() {
+    let (_fixture, pat) = start(json!({})).await;
+    let spec = json!({ "external": true, "clusterRef": { "cluster": CLUSTER, "namespace": "cert-manager" } });
+    assert_fails(&create(&pat, "a", spec).await, 403, "administrator");
+}
+
+#[tokio::test]
 async fn concurrent_spaces_reserve_no_more_than_the_quotas() {
     let (fixture, pat) = start(json!({ "project": { "pods": "7", "spaceinstances": "4" } })).await;
     let bob = fixture.bob();

@@ -23,13 +23,13 @@ pub(super) async fn admit(
     let requested = new.spec.cluster_ref.namespace.clone();
     let is_settled = old.is_some_and(|old| requested.is_empty() || !old.spec.cluster_ref.namespace.is_empty());
     // The namespace of an external tenant cluster only says where to look for it. `adoption` admits an adopted one.
-    let exists = is_external(new) || new.spec.adoption.is_some();
+    let kind = InstanceKind::of(new);
+    let exists = (kind == InstanceKind::Tenant && is_external(new)) || new.spec.adoption.is_some();
     // Validation rejects an invalid name.
     if is_settled || exists || check_label(new.name()).is_err() {
         return Ok(());
     }
 
-    let kind = InstanceKind::of(new);
     let project = project_of_namespace(new.namespace()).unwrap_or_default().to_owned();
     let found = find(authz.backend.objects.api::<Project>(), &project).await?;
     let patterns = found
