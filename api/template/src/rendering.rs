@@ -14,7 +14,8 @@ use hanse_api::Cause;
 use hanse_api::fleet::Cluster;
 use hanse_api::fleet::intent::Runtime;
 use hanse_api::name::project_of_namespace;
-use hanse_api::tenants::config::{MAX_VALUES_BYTES, TenantConfig, admission};
+use hanse_api::tenants::config::{HostContent, MAX_VALUES_BYTES, TenantConfig, admission};
+use hanse_api::tenants::definition::Metadata;
 use hanse_api::tenants::{Definition, InstanceKind, Parameter, VirtualClusterInstance};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
@@ -23,6 +24,8 @@ use std::collections::BTreeMap;
 const PARSE_COST: usize = 16;
 /// Texts that stand in for a free-text parameter without a default. A template may reject the empty one.
 const PLACEHOLDERS: [&str; 2] = ["", "hanse-placeholder"];
+/// Prefix of the annotations of a namespace that the host's admission policy reads.
+const ALLOW_PREFIX: &str = "allow.hanse.dev/";
 
 /// The facts about a tenant cluster that templates read from `.Values.loft`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -189,6 +192,25 @@ fn is_free_text(argument: &Argument<'_>) -> bool {
     text.is_untrusted() && (argument.parameter.validation.is_empty() || !is_plain(text.real()))
 }
 
+/// Returns the annotations that extend what the host's admission policy allows in a namespace.
+fn allowances(metadata: &Metadata) -> BTreeMap<&String, &String> {
+    let annotations = metadata.annotations.iter();
+    annotations.filter(|(key, _)| key.starts_with(ALLOW_PREFIX)).collect()
+}
+
+/// Returns the field of `own` that can grant something on the host, and that `other` does not have with that value.
+///
+/// A chart may write a value into its manifests without quotes, or evaluate it with `tpl`, so all of an entry counts.
+fn host_content_beyond(own: &HostContent, other: &HostContent) -> Option<String> {
+    let known = allowances(&other.metadata);
+    let mut annotations = allowances(&own.metadata).into_iter();
+    if let Some((key, _)) = annotations.find(|(key, value)| known.get(key) != Some(value)) {
+        return Some(format!("spaceTemplate.metadata.annotations[{key}]"));
+    }
+
+    (own.apps != other.apps).then(|| "spaceTemplate.charts or spaceTemplate.apps".to_owned())
+}
+
 struct Renderer<'a> {
     cx: Context,
     arguments: Vec<Argument<'a>>,
@@ -253,7 +275,7 @@ impl Renderer<'_> {
 
     /// Returns the field of a privileged setting in `rendered` that depends on free text from a user.
     ///
-    /// It renders the release again without that text. Whatever is the same in both results is the author's choice.
+    /// It renders those settings again without that text. Whatever is the same in both results is the author's choice.
     fn privileged_by_free_text(
         &mut self,
         definition: &Definition,
@@ -264,9 +286,20 @@ impl Renderer<'_> {
             if is_helm && let Some(field) = rendered.helm.privileged_beyond(&other.helm) {
                 return Some(field);
             }
+            if is_helm && let Some(field) = host_content_beyond(&rendered.host_content, &other.host_content) {
+                return Some(field);
+            }
             rendered.switches_beyond(other)
         };
         let mut field = beyond(&TenantConfig::default())?;
+
+        let host = &definition.space_template;
+        let mut document = serde_json::json!({ "helmRelease": definition.helm_release });
+        if is_helm {
+            let metadata = serde_json::json!({ "annotations": allowances(&host.metadata) });
+            document["spaceTemplate"] =
+                serde_json::json!({ "metadata": metadata, "charts": host.charts, "apps": host.apps });
+        }
 
         let given = Vec::from_iter(self.arguments.iter().map(|a| a.value.clone()));
         let built_ins = self.built_ins;
@@ -287,7 +320,7 @@ impl Renderer<'_> {
             };
 
             self.rendered_bytes = 0;
-            let result = self.render_all(serde_json::json!({ "helmRelease": definition.helm_release }));
+            let result = self.render_all(document.clone());
             // Errors need the real values, to redact passwords.
             for (argument, value) in self.arguments.iter_mut().zip(&given) {
                 argument.value = value.clone();

@@ -88,3 +88,26 @@ fn free_text_cannot_switch_an_unlisted_feature_gate() {
         assert_eq!(result.is_ok(), is_allowed, "{gates}: {result:?}");
     }
 }
+
+#[test]
+fn free_text_cannot_grant_anything_through_the_host_namespace() {
+    let definitions = json!([{ "variable": "free" }, { "variable": "option", "options": ["a", "b"] }]);
+    let annotation = |key: &str, text: &str| json!({ "metadata": { "annotations": { key: text } } });
+    let app = |name: &str, parameters: &str| json!({ "apps": [{ "name": name, "parameters": parameters }] });
+    let domains = "allow.hanse.dev/ingress_domains";
+    for (content, is_allowed) in [
+        (annotation("note", "{{ .Values.free }}"), true),
+        (annotation(domains, "{{ .Values.option }}.example.com"), true),
+        (annotation(domains, "{{ .Values.free }}.example.com"), false),
+        (app("logs", "level: {{ .Values.option }}"), true),
+        (app("logs", "level: {{ .Values.free }}"), false),
+        (app("{{ .Values.free }}", ""), false),
+    ] {
+        let template = spec(json!({ "parameters": definitions, "template": { "spaceTemplate": content } }));
+        let mut tenant = tenant("free: other\noption: b");
+        tenant.status.runtime = Some(Runtime::Helm);
+
+        let result = render(select(&template, "").unwrap(), &tenant, None);
+        assert_eq!(result.is_ok(), is_allowed, "{content}: {result:?}");
+    }
+}
