@@ -95,7 +95,8 @@ pub fn values(
 ///
 /// # Errors
 ///
-/// Returns an error for a parameter that a shell could read as a command, unless the app's author has restricted it.
+/// Returns an error for a parameter that a shell could read as a command or an option, unless the app's author has
+/// restricted it.
 pub fn check_script_parameters(
     definition: &AppDefinition,
     parameters: &Map<String, Value>,
@@ -104,8 +105,8 @@ pub fn check_script_parameters(
     let (_, arguments) = render_values("", &definition.parameters, &given, BuiltIns::default()).map_err(about_app)?;
 
     let is_word = |text: &str| {
-        text.chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-_./:@+,".contains(c))
+        let is_safe = |c: char| c.is_ascii_alphanumeric() || "-_./:@+,".contains(c);
+        !text.starts_with('-') && text.chars().all(is_safe)
     };
     for parameter in &definition.parameters {
         let value = parameter
@@ -115,8 +116,9 @@ pub fn check_script_parameters(
         let text = value.as_str().unwrap_or_default();
         let is_restricted = !parameter.options.is_empty() || !parameter.validation.is_empty();
         if !is_restricted && text != parameter.default_value && !is_word(text) {
-            let message = "a script in a definition takes only letters, digits and -_./:@+, as free text; remove the \
-                           other characters, or give the app's parameter options or a validation";
+            let message = "a script in a definition takes only letters, digits and -_./:@+, as free text, and no \
+                           leading '-'; remove the other characters, or give the app's parameter options or a \
+                           validation";
             let cause = Cause::invalid(field_of(&parameter.variable), message);
             return Err(TemplateError::new(PARAMETER_ERROR, vec![cause]));
         }
@@ -188,6 +190,7 @@ mod tests {
             (json!({ "repo.url": "$(id)" }), false),
             (json!({ "repo": { "url": "a; id" } }), false),
             (json!({ "title": "a --as admin" }), false),
+            (json!({ "title": "--all" }), false),
         ] {
             let checked = check_script_parameters(&definition, parameters.as_object().unwrap());
             assert_eq!(checked.is_ok(), is_accepted, "{parameters}");
