@@ -59,6 +59,11 @@ pub(crate) enum Error {
     NoStoreService,
     #[error("the pod runtime of its host is turned off; turn it on, or use `hanse move` to choose another host")]
     WrongRuntime,
+    #[error(
+        "the connected cluster has no admission policy that limits the domains of Ingresses; remove \
+         sync.toHost.ingresses, or ask an administrator for a template that sets it"
+    )]
+    NoIngressPolicy,
     #[error("its control plane pod has not started")]
     NoPod,
     #[error(
@@ -122,7 +127,9 @@ impl Error {
             Self::Api(_) | Self::Limits(_) | Self::Timeout(_) | Self::NoEffect | Self::NoPod | Self::WouldUninstall => {
                 true
             }
-            Self::Check(_) | Self::Refused(_) | Self::Version(..) | Self::StillDeploying(_) => false,
+            Self::Check(_) | Self::Refused(_) | Self::Version(..) | Self::StillDeploying(_) | Self::NoIngressPolicy => {
+                false
+            }
             Self::NotAdopted(_) | Self::NotVcluster | Self::NoStoreService | Self::WrongRuntime => false,
         }
     }

@@ -33,9 +33,10 @@ impl HelmRuntime {
     /// Returns an error if the default values cannot be read, or the data directory is unusable.
     pub fn new(host: Arc<Host>, config: &AgentConfig, settings: &HelmConfig) -> Result<Self, AgentError> {
         crate::files::private_dir(&host.info.layout.releases())?;
+        let defaults = Defaults::load(settings, host.limits.admission_policy)?;
         Ok(Self {
             connected: Arc::new(ConnectedCluster::new(host, config)),
-            defaults: Defaults::load(settings)?,
+            defaults,
             ready_timeout: Duration::from_secs(settings.ready_timeout_seconds),
         })
     }

@@ -103,11 +103,13 @@ pub(super) struct Defaults {
     pub(super) chart: ChartRef,
     pub(super) versions: KubernetesVersions,
     values: Value,
+    /// True if the agent maintains the admission policy, which limits the domains of Ingresses.
+    has_admission_policy: bool,
 }
 
 impl Defaults {
     /// Reads the administrator's defaults.
-    pub(super) fn load(settings: &config::HelmConfig) -> Result<Self, AgentError> {
+    pub(super) fn load(settings: &config::HelmConfig, has_admission_policy: bool) -> Result<Self, AgentError> {
         let mut values = json!({
             "telemetry": {"enabled": false},
             "policies": {"networkPolicy": {"workload": {"publicEgress": {"except": PRIVATE_RANGES}}}},
@@ -153,11 +155,22 @@ impl Defaults {
                 downloads: Vec::new(),
             },
             values,
+            has_admission_policy,
         })
+    }
+
+    /// Fails if `desired` would let a user's Ingresses claim the host names of other tenants.
+    fn check_policy(&self, desired: &HelmConfig) -> Result<(), Error> {
+        if desired.needs_ingress_policy && !self.has_admission_policy {
+            return Err(Error::NoIngressPolicy);
+        }
+        Ok(())
     }
 
     /// Applies the defaults to `desired`. A tenant that requests no Kubernetes version keeps the `running` one.
     pub(super) fn resolve(&self, desired: &HelmConfig, running: Option<Version>) -> Result<Config, Error> {
+        self.check_policy(desired)?;
+
         let own = Value::from(desired.values.clone());
         let version = self.choose_version(&own, running)?;
 
@@ -268,7 +281,7 @@ pub(super) mod tests {
             values_file: Some(file.path().into()),
             ..config::HelmConfig::default()
         };
-        Defaults::load(&settings).unwrap()
+        Defaults::load(&settings, true).unwrap()
     }
 
     pub(in crate::runtimes::vcluster) fn with_version(version: &str) -> HelmConfig {
@@ -283,6 +296,18 @@ pub(super) mod tests {
         assert_eq!(values["a"], json!({"b": [1], "c": 3}));
         assert_eq!(values["telemetry"]["enabled"], true);
         assert!(values.to_string().contains("--leader-elect=false"));
+    }
+
+    #[test]
+    fn user_syncs_ingresses_only_under_the_admission_policy() {
+        let mut defaults = defaults("");
+        let mut desired = with_version("");
+        desired.needs_ingress_policy = true;
+        defaults.resolve(&desired, None).unwrap();
+
+        defaults.has_admission_policy = false;
+        assert!(matches!(defaults.resolve(&desired, None), Err(Error::NoIngressPolicy)));
+        defaults.resolve(&with_version(""), None).unwrap();
     }
 
     #[test]

@@ -83,6 +83,9 @@ pub struct HelmConfig {
     /// Values that have passed the policy, with the Kubernetes version, and without what Hanse implements itself.
     #[serde(skip_serializing_if = "Map::is_empty")]
     pub values: Map<String, Value>,
+    /// True if a user has turned on the sync of Ingresses. A host that does not limit their domains refuses that.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_ingress_policy: bool,
 }
 
 impl HelmConfig {

@@ -373,7 +373,14 @@ pub fn resolve(
         version,
         ..settings.chart.clone()
     };
-    Ok(HelmConfig { chart, values })
+    let sync = values.get("sync");
+    let ingresses = sync.and_then(|sync| sync.pointer("/toHost/ingresses/enabled"));
+    let needs_ingress_policy = template_name(vci).is_none() && ingresses.and_then(Value::as_bool) == Some(true);
+    Ok(HelmConfig {
+        chart,
+        values,
+        needs_ingress_policy,
+    })
 }
 
 /// Selects the image of a Kubernetes release, such as `1.36.0`.

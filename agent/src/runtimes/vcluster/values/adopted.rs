@@ -60,6 +60,8 @@ impl Defaults {
         desired: &HelmConfig,
         running: Option<Version>,
     ) -> Result<Config, Error> {
+        self.check_policy(desired)?;
+
         let mut own = Value::from(desired.values.clone());
         for (section, key) in STORE_VALUES {
             if let Some(Value::Object(section)) = own.pointer_mut(section) {

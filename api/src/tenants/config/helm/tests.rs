@@ -209,4 +209,9 @@ fn user_may_sync_ingresses() {
     let values = "sync: {toHost: {ingresses: {enabled: true}}, fromHost: {nodes: {enabled: false}}}";
     let config = resolved(&inline(&json!({ "values": values }))).unwrap();
     assert_eq!(config.values["sync"]["toHost"]["ingresses"]["enabled"], true);
+    assert!(config.needs_ingress_policy);
+
+    for vci in [templated(&json!({ "values": values })), inline(&json!({}))] {
+        assert!(!resolved(&vci).unwrap().needs_ingress_policy);
+    }
 }
