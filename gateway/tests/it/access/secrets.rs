@@ -2,9 +2,13 @@
 
 use crate::fixture::{API, CLUSTER, Client, Fixture, soon};
 use futures::StreamExt as _;
-use hanse_api::kinds::{KindName, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SPACE_INSTANCES};
+use hanse_api::kinds::{
+    CLUSTER_ROLE_TEMPLATES, KindName, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SPACE_INSTANCES, USERS,
+};
 use hanse_api::tenants::InstanceKind;
+use hanse_gateway::access_key;
 use hanse_state::objects::{ObjectKey, Op};
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 
 /// `canary-7f3a` in base64.
@@ -308,4 +312,29 @@ async fn vault_settings_are_checked_when_they_are_written() {
         let status = admin.post(&projects, &project).await.fails(422).to_string();
         assert!(status.contains(expected) && !status.contains(PLAIN), "{status}");
     }
+}
+
+#[tokio::test]
+async fn user_who_may_create_projects_cannot_give_one_a_vault() {
+    let fixture = Fixture::start().await;
+    let rules = json!([{ "verbs": ["create"], "apiGroups": ["*"], "resources": ["projects"] }]);
+    let role = json!({ "management": true, "clusterRoleTemplate": { "rules": rules } });
+    fixture.put(&CLUSTER_ROLE_TEMPLATES, "", "founder", role).await;
+    fixture.user("max", &[]).await;
+    fixture.key("max", "max").await;
+    let spec = json!({ "username": "max", "clusterRoles": [{ "name": "founder" }] });
+    fixture.put(&USERS, "", "max", spec).await;
+    let max = fixture.client(Some(access_key("max", "max-secret")));
+
+    let projects = format!("{API}/projects");
+    let plain = json!({ "metadata": { "name": "plain" }, "spec": {} });
+    let may_create = async || max.post(&projects, &plain).await.code.is_success();
+    eventually("the role", may_create).await.unwrap();
+
+    let vault = json!({
+        "enabled": true, "address": "https://vault.example.com", "auth": { "tokenSecretRef": { "name": "vault" } },
+    });
+    let project = json!({ "metadata": { "name": "probe" }, "spec": { "vault": vault } });
+    let status = max.post(&projects, &project).await.fails(403).to_string();
+    assert!(status.contains("projects/vault"), "{status}");
 }

@@ -158,6 +158,10 @@ impl TypedKind for Projects {
                     .require("create", &PROJECTS, Some("allowedNodeTypes"), "", None)
                     .await?;
             }
+            // The same user could make the servers read from any allowed destination, and see the response.
+            if new.spec.vault.enabled {
+                authz.require("create", &PROJECTS, Some("vault"), "", None).await?;
+            }
             // The same user could choose the names of namespaces in connected clusters.
             if new
                 .spec
