@@ -192,20 +192,34 @@ fn is_free_text(argument: &Argument<'_>) -> bool {
     text.is_untrusted() && (argument.parameter.validation.is_empty() || !is_plain(text.real()))
 }
 
-/// Returns the annotations that extend what the host's admission policy allows in a namespace.
-fn allowances(metadata: &Metadata) -> BTreeMap<&String, &String> {
-    let annotations = metadata.annotations.iter();
-    annotations.filter(|(key, _)| key.starts_with(ALLOW_PREFIX)).collect()
+/// Returns the part of a namespace's metadata that can grant something: the annotations that extend the host's
+/// admission policy, and all labels, by which Pod Security, webhooks and network policies select namespaces.
+fn privileged_metadata(metadata: &Metadata) -> Metadata {
+    let mut privileged = metadata.clone();
+    privileged.annotations.retain(|key, _| key.starts_with(ALLOW_PREFIX));
+    privileged
+}
+
+/// Returns the field of a namespace's `own` metadata that can grant something, and that differs in `other`.
+fn metadata_beyond(own: &Metadata, other: &Metadata) -> Option<String> {
+    let own = privileged_metadata(own);
+    for (field, entries, known) in [
+        ("labels", &own.labels, &other.labels),
+        ("annotations", &own.annotations, &other.annotations),
+    ] {
+        if let Some((key, _)) = entries.iter().find(|(key, value)| known.get(*key) != Some(*value)) {
+            return Some(format!("metadata.{field}[{key}]"));
+        }
+    }
+    None
 }
 
 /// Returns the field of `own` that can grant something on the host, and that `other` does not have with that value.
 ///
 /// A chart may write a value into its manifests without quotes, or evaluate it with `tpl`, so all of an entry counts.
 fn host_content_beyond(own: &HostContent, other: &HostContent) -> Option<String> {
-    let known = allowances(&other.metadata);
-    let mut annotations = allowances(&own.metadata).into_iter();
-    if let Some((key, _)) = annotations.find(|(key, value)| known.get(key) != Some(value)) {
-        return Some(format!("spaceTemplate.metadata.annotations[{key}]"));
+    if let Some(field) = metadata_beyond(&own.metadata, &other.metadata) {
+        return Some(format!("spaceTemplate.{field}"));
     }
 
     (own.apps != other.apps).then(|| "spaceTemplate.charts or spaceTemplate.apps".to_owned())
@@ -276,13 +290,18 @@ impl Renderer<'_> {
     /// Returns the field of a privileged setting in `rendered` that depends on free text from a user.
     ///
     /// It renders those settings again without that text. Whatever is the same in both results is the author's choice.
+    /// `space` is the rendered metadata of the namespace, if the definition is that of a space.
     fn privileged_by_free_text(
         &mut self,
         definition: &Definition,
         rendered: &TenantConfig,
+        space: Option<&Metadata>,
         is_helm: bool,
     ) -> Option<String> {
-        let beyond = |other: &TenantConfig| {
+        let beyond = |other: &TenantConfig, metadata: &Metadata| {
+            if let Some(field) = space.and_then(|own| metadata_beyond(own, metadata)) {
+                return Some(field);
+            }
             if is_helm && let Some(field) = rendered.helm.privileged_beyond(&other.helm) {
                 return Some(field);
             }
@@ -291,12 +310,15 @@ impl Renderer<'_> {
             }
             rendered.switches_beyond(other)
         };
-        let mut field = beyond(&TenantConfig::default())?;
+        let mut field = beyond(&TenantConfig::default(), &Metadata::default())?;
 
         let host = &definition.space_template;
         let mut document = serde_json::json!({ "helmRelease": definition.helm_release });
+        if space.is_some() {
+            document["metadata"] = serde_json::json!(privileged_metadata(&definition.metadata));
+        }
         if is_helm {
-            let metadata = serde_json::json!({ "annotations": allowances(&host.metadata) });
+            let metadata = privileged_metadata(&host.metadata);
             document["spaceTemplate"] =
                 serde_json::json!({ "metadata": metadata, "charts": host.charts, "apps": host.apps });
         }
@@ -326,7 +348,7 @@ impl Renderer<'_> {
                 argument.value = value.clone();
             }
             if let Ok(reference) = result {
-                field = beyond(&TenantConfig::parse(&reference))?;
+                field = beyond(&TenantConfig::parse(&reference), &reference.metadata)?;
             }
         }
         Some(field)
@@ -401,7 +423,8 @@ pub fn render(
         let message = "it can affect the host cluster, so it must not depend on a free-text parameter; use the \
                        default, or ask an administrator to give the parameter options or a validation";
         let is_helm = runtime == Some(Runtime::Helm);
-        if let Some(field) = renderer.privileged_by_free_text(selected.definition, &config, is_helm) {
+        let space = (InstanceKind::of(tenant) == InstanceKind::Space).then_some(&definition.metadata);
+        if let Some(field) = renderer.privileged_by_free_text(selected.definition, &config, space, is_helm) {
             errors.push(Cause::invalid(field, message));
         }
     }

@@ -111,3 +111,43 @@ fn free_text_cannot_grant_anything_through_the_host_namespace() {
         assert_eq!(result.is_ok(), is_allowed, "{content}: {result:?}");
     }
 }
+
+#[test]
+fn free_text_cannot_fill_the_labels_or_allowances_of_any_namespace() {
+    let definitions = json!([{ "variable": "free" }, { "variable": "option", "options": ["baseline", "restricted"] }]);
+    for (field, key, text, is_allowed) in [
+        ("annotations", "note", "{{ .Values.free }}", true),
+        (
+            "annotations",
+            "allow.hanse.dev/ingress_domains",
+            "{{ .Values.free }}",
+            false,
+        ),
+        (
+            "labels",
+            "pod-security.kubernetes.io/enforce",
+            "{{ .Values.option }}",
+            true,
+        ),
+        (
+            "labels",
+            "pod-security.kubernetes.io/enforce",
+            "{{ .Values.free }}",
+            false,
+        ),
+        ("labels", "network", "{{ .Values.loft.project }}", true),
+        ("labels", "network", "{{ .Values.free }}", false),
+    ] {
+        let content = json!({ "metadata": { field: { key: text } } });
+        let mut vcluster = tenant("free: baseline\noption: baseline");
+        let mut space = vcluster.clone();
+        vcluster.status.runtime = Some(Runtime::Helm);
+        "SpaceInstance".clone_into(&mut space.kind);
+
+        for (instance, definition) in [(vcluster, json!({ "spaceTemplate": content })), (space, content)] {
+            let template = spec(json!({ "parameters": definitions, "template": definition }));
+            let result = render(select(&template, "").unwrap(), &instance, None);
+            assert_eq!(result.is_ok(), is_allowed, "{definition}: {result:?}");
+        }
+    }
+}
