@@ -166,6 +166,28 @@ async fn only_administrators_decide_the_names_of_host_namespaces() {
 }
 
 #[tokio::test]
+async fn administrator_of_one_cluster_cannot_name_a_namespace_that_can_move() {
+    let (fixture, pat) = start(json!({})).await;
+    let admin = fixture.admin();
+    let rule = json!({
+        "apiGroups": ["management.loft.sh"], "resources": ["clusters"], "resourceNames": [CLUSTER], "verbs": ["update"],
+    });
+    let role = json!({
+        "metadata": { "name": "host-admin" },
+        "spec": { "management": true, "clusterRoleTemplate": { "rules": [rule] } },
+    });
+    admin.post(&format!("{API}/clusterroletemplates"), &role).await.ok();
+    let assignment = json!({ "spec": { "clusterRoles": [{ "name": "host-admin" }] } });
+    admin.merge(&format!("{API}/users/pat"), &assignment).await.ok();
+
+    let spec = json!({ "clusterRef": { "cluster": CLUSTER, "namespace": "mine" } });
+    let instance = json!({ "metadata": { "name": "a" }, "spec": spec });
+    let tenants = format!("{API}/namespaces/p-lab/virtualclusterinstances");
+    assert_fails(&pat.post(&tenants, &instance).await, 403, "all connected clusters");
+    pat.post(SPACES, &instance).await.ok();
+}
+
+#[tokio::test]
 async fn space_that_claims_to_be_external_cannot_choose_its_namespace() {
     let (_fixture, pat) = start(json!({})).await;
     let spec = json!({ "external": true, "clusterRef": { "cluster": CLUSTER, "namespace": "cert-manager" } });

@@ -61,14 +61,21 @@ pub(super) async fn admit(
     Ok(())
 }
 
-/// Reserves the choice of a namespace for those who may update the connected cluster.
+/// Reserves the choice of a namespace for those who may update every connected cluster in which it can be created.
 async fn admit_choice(authz: AuthzContext<'_>, instance: &VirtualClusterInstance) -> ApiResult<()> {
     let kind = InstanceKind::of(instance).instances();
     let host = &instance.spec.cluster_ref;
 
-    let cluster = Some(host.cluster.as_str()).filter(|name| !name.is_empty());
+    // A space stays in its cluster. A tenant cluster takes its namespace along when it moves or fails over.
+    let is_fixed = InstanceKind::of(instance) == InstanceKind::Space && !host.cluster.is_empty();
+    let (cluster, scope) = if is_fixed {
+        (Some(host.cluster.as_str()), "the connected cluster")
+    } else {
+        (None, "all connected clusters")
+    };
+
     let allowed = authz.require("update", &CLUSTERS, None, "", cluster).await;
-    let reason = format!("{FIELD}: only an administrator of the connected cluster may set it; omit it");
+    let reason = format!("{FIELD}: only an administrator of {scope} may set it; omit it");
     allowed.map_err(|_denied| errors::forbidden(kind, instance.name(), &reason))?;
 
     check_name(&host.namespace).map_err(|reason| {
