@@ -103,13 +103,14 @@ impl<'a> DestinationSync<'a> {
         self.revoke_except(&wanted).await?;
         self.revoke_login().await?;
 
-        let written = if desired.is_ready {
-            split(self.write_secrets(&wanted, &desired.tenants).await)?
-        } else {
-            Err(unavailable())
-        };
-        allowed.and(written)?;
-        Box::pin(self.write_settings(&desired.settings)).await?;
+        if !desired.is_ready {
+            return Err(allowed.err().unwrap_or_else(unavailable).into());
+        }
+
+        // The settings hold no key. A former member must lose their roles even while no key can be delivered.
+        let configured = split(Box::pin(self.write_settings(&desired.settings)).await)?;
+        let written = split(self.write_secrets(&wanted, &desired.tenants).await)?;
+        allowed.and(written).and(configured)?;
 
         let total = desired.tenants.len() + self.untouched.len();
         let summary = format!(

@@ -102,6 +102,18 @@ fn check_settings(platform: &Installation) -> Result<()> {
     let enabled = platform.run(&state)?;
     ensure!(written.iter().all(|text| enabled.contains(text)), "{enabled}");
 
+    // A role is withdrawn even while the keys are withheld.
+    let hand_to = |team: &str| patch("-n p-shop vci/tools", &json!({ "owner": { "team": team } }));
+    platform.run(&hand_to("web"))?;
+    wait_for_reason(platform, "DestinationShared")?;
+    platform.run(&configure(&json!({ "sso": { "assignedRoles": ["role:other"] } })))?;
+    eventually("the role to be withdrawn", || {
+        let current = platform.run(&state)?;
+        ensure!(!current.contains("g, loft:team:web, role:readonly"), "{current}");
+        Ok(())
+    })?;
+    platform.run(&hand_to("platform"))?;
+
     platform.run(&configure(&json!({ "sso": null, "project": null })))?;
     wait_for_reason(platform, "Synced")?;
     let disabled = platform.run(&state)?;
