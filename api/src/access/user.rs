@@ -270,17 +270,23 @@ impl ClusterRoleTemplateSpec {
         self.synced_clusters().iter().any(|name| name == "*" || name == cluster)
     }
 
-    /// Returns the role's own rules or, for an aggregated role, the rules of the matching roles in `all`. Aggregated
-    /// roles are never included, so aggregation does not recurse.
-    pub fn effective_rules(&self, all: &[impl Borrow<ClusterRoleTemplate>]) -> Vec<PolicyRule> {
+    /// Returns true if this role is aggregated, and takes the rules of `role`. Aggregated roles are never included, so
+    /// aggregation does not recurse.
+    pub fn aggregates(&self, role: &ClusterRoleTemplate) -> bool {
         let Some(aggregated) = &self.cluster_role_template.aggregation_rule else {
+            return false;
+        };
+        let is_plain = role.spec.cluster_role_template.aggregation_rule.is_none();
+        let selectors = &aggregated.cluster_role_selectors;
+        is_plain && selectors.iter().any(|selector| selector.matches(&role.metadata.labels))
+    }
+
+    /// Returns the role's own rules or, for an aggregated role, the rules of the matching roles in `all`.
+    pub fn effective_rules(&self, all: &[impl Borrow<ClusterRoleTemplate>]) -> Vec<PolicyRule> {
+        if self.cluster_role_template.aggregation_rule.is_none() {
             return self.cluster_role_template.rules.clone();
-        };
-        let matches = |role: &&ClusterRoleTemplate| {
-            let is_plain = role.spec.cluster_role_template.aggregation_rule.is_none();
-            let selectors = &aggregated.cluster_role_selectors;
-            is_plain && selectors.iter().any(|selector| selector.matches(&role.metadata.labels))
-        };
+        }
+        let matches = |role: &&ClusterRoleTemplate| self.aggregates(role);
         let selected = all.iter().map(Borrow::borrow).filter(matches);
         selected
             .flat_map(|role| role.spec.cluster_role_template.rules.clone())

@@ -593,4 +593,23 @@ async fn creating_a_role_in_a_connected_cluster_needs_bind_on_that_cluster() {
     bob.post(&roles, &role("us")).await.fails(403);
     bob.post(&roles, &role("*")).await.fails(403);
     bob.post(&roles, &role("eu")).await.ok();
+
+    // The rules of a role also reach the clusters of the roles that aggregate it.
+    for (cluster, is_allowed) in [("us", false), ("eu", true)] {
+        let labels = json!({ "to": cluster });
+        let aggregation = json!({ "aggregationRule": { "clusterRoleSelectors": [{ "matchLabels": labels }] } });
+        let sum = json!({
+            "metadata": { "name": format!("sum-{cluster}") },
+            "spec": { "clusters": [cluster], "clusterRoleTemplate": aggregation },
+        });
+        admin.post(&roles, &sum).await.ok();
+
+        let part = json!({ "metadata": { "name": "part", "labels": labels }, "spec": {} });
+        let response = bob.post(&roles, &part).await;
+        if is_allowed {
+            response.ok();
+        } else {
+            response.fails(403);
+        }
+    }
 }

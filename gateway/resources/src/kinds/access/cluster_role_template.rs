@@ -8,6 +8,7 @@ use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, VIRTUAL_CLUSTER_INSTANC
 use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::kind::{KindInfo, Listing};
 use serde_json::json;
+use std::collections::BTreeSet;
 
 /// Maximum number of permissions in a role that the escalation check compares with those of the caller.
 const MAX_CHECKED_PERMISSIONS: usize = 10_000;
@@ -61,8 +62,8 @@ impl TypedKind for ClusterRoleTemplates {
         let spec = &change.new.spec;
 
         // A ClusterRole can grant rights without a binding of its own: through its labels, or an existing binding.
-        for cluster in spec.synced_clusters().iter().map(String::as_str) {
-            let cluster = Some(cluster).filter(|cluster| *cluster != "*");
+        for cluster in reached_clusters(authz, change.new).await? {
+            let cluster = Some(cluster.as_str()).filter(|cluster| *cluster != "*");
             authz.require("bind", &CLUSTERS, None, "", cluster).await?;
         }
 
@@ -106,6 +107,22 @@ impl TypedKind for ClusterRoleTemplates {
         }
         Ok(())
     }
+}
+
+/// Returns the entries of `clusters` of `role`, and of the aggregated roles that take its rules.
+async fn reached_clusters(authz: AuthzContext<'_>, role: &ClusterRoleTemplate) -> ApiResult<BTreeSet<String>> {
+    let mut clusters = BTreeSet::new();
+    if role.spec.management {
+        return Ok(clusters);
+    }
+    clusters.extend(role.spec.synced_clusters().iter().cloned());
+
+    let takes_rules = |other: &ClusterRoleTemplate| other.spec.aggregates(role);
+    let roles = authz.backend.objects.api::<ClusterRoleTemplate>();
+    for aggregated in roles.select(takes_rules).await? {
+        clusters.extend(aggregated.spec.synced_clusters().iter().cloned());
+    }
+    Ok(clusters)
 }
 
 /// Returns an upper bound on the number of permissions that `rule` grants.
