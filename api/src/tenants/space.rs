@@ -168,6 +168,16 @@ pub fn validate(old: Option<&VirtualClusterInstance>, space: &VirtualClusterInst
         let message = "Forbidden: only a tenant cluster has a Kubernetes version; remove this field";
         errors.push(Cause::forbidden("spec.maintenanceWindow", message));
     }
+    for (field, is_set) in [
+        ("spec.external", spec.external),
+        ("spec.networkPeer", spec.network_peer),
+        ("spec.standalone", spec.standalone),
+    ] {
+        if is_set {
+            let message = "Forbidden: only a tenant cluster has a control plane; remove this field";
+            errors.push(Cause::forbidden(field, message));
+        }
+    }
 
     let rules = ObjectAccess::default().with_roles(&spec.extra_access_rules, &Definition::empty().access);
     errors.extend(check_roles("spec.extraAccessRules", &rules));

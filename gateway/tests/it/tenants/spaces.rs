@@ -195,6 +195,14 @@ async fn space_that_claims_to_be_external_cannot_choose_its_namespace() {
 }
 
 #[tokio::test]
+async fn space_rejects_the_fields_of_a_control_plane() {
+    let (_fixture, pat) = start(json!({})).await;
+    for field in ["external", "networkPeer", "standalone"] {
+        assert_fails(&create(&pat, "a", json!({ field: true })).await, 422, field);
+    }
+}
+
+#[tokio::test]
 async fn concurrent_spaces_reserve_no_more_than_the_quotas() {
     let (fixture, pat) = start(json!({ "project": { "pods": "7", "spaceinstances": "4" } })).await;
     let bob = fixture.bob();
