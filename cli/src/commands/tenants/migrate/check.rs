@@ -301,6 +301,11 @@ impl Checker<'_> {
     fn add_needs(&self, report: &mut Report, tenant: &VirtualClusterInstance) {
         extend_unique(&mut report.runtimes, tenant.status.runtime);
         extend_unique(&mut report.steps, host_steps(tenant));
+        if definition(tenant).access_point.ingress.enabled {
+            let step = "replace accessPoint with controlPlane.hostName, or use `hanse connect`: with accessPoint, \
+                        `vcluster platform connect` expects a client certificate and cannot connect";
+            extend_unique(&mut report.steps, [step.to_owned()]);
+        }
         extend_unique(&mut report.missing_versions, self.installation.missing_version(tenant));
     }
 

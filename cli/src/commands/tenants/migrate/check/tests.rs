@@ -143,6 +143,19 @@ fn values_that_affect_the_host_need_a_template_and_a_cluster_role() {
 }
 
 #[test]
+fn access_point_needs_another_way_to_connect() {
+    for kind in ["VirtualClusterInstance", "VirtualClusterTemplate"] {
+        for is_enabled in [true, false] {
+            let definition = json!({ "accessPoint": { "ingress": { "enabled": is_enabled } } });
+            let checked = check_all(&[object(kind, &json!({ "template": definition }))]);
+
+            let steps = checked[0].report.steps.concat();
+            assert_eq!(steps.contains("vcluster platform connect"), is_enabled, "{checked:?}");
+        }
+    }
+}
+
+#[test]
 fn ingresses_need_a_way_through_the_network_policy() {
     let admitted = json!({ "workload": { "ingress": [{ "from": [{ "namespaceSelector": {} }] }] } });
     for (policy, needs_step) in [
