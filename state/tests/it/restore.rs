@@ -361,3 +361,28 @@ async fn fenced_restore_cannot_close_the_key_space() {
     assert!(matches!(result, Err(StoreError::Fenced { .. })), "{result:?}");
     put(env.store(), &Access::tenant("t"), "a", "open").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_of_a_group_with_higher_revisions_are_restored() {
+    let env = TestEnv::new();
+    let store = env.store();
+    let t = Access::tenant("t");
+    let kv = pb::KeyValue {
+        key: "a".into(),
+        create_revision: 1_000_000,
+        mod_revision: 1_000_001,
+        version: 2,
+        value: "v".into(),
+        lease: 0,
+    };
+
+    let rows = RestoreRows { keys: vec![kv] };
+    for command in [begin(1), step(1, Action::Rows(rows)), end(1, 1)] {
+        store.restore(&t, command).await.unwrap();
+    }
+
+    let restored = env.all(&t).await.kvs.remove(0);
+    assert_eq!(restored.value, "v");
+    assert_eq!(restored.create_revision, restored.mod_revision);
+    env.fixture.stop().await;
+}

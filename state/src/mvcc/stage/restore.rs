@@ -150,7 +150,7 @@ impl Stage {
     /// Adds those of `rows` that the key space does not have yet.
     fn restore_rows(&mut self, space: &Arc<Space>, mut rows: Vec<KeyValue>) -> Result<(), ApplyError> {
         let revision = self.revision + 1;
-        check_rows(&rows, revision).map_err(reject)?;
+        check_rows(&rows).map_err(reject)?;
 
         rows.retain(|kv| space.index.read().latest(&kv.key).is_none());
         if rows.is_empty() {
@@ -161,7 +161,8 @@ impl Stage {
         for kv in rows {
             let version = Version {
                 modified: revision,
-                created: kv.create_revision,
+                // The key may come from another group, whose revisions are ahead of this one's.
+                created: kv.create_revision.min(revision),
                 version: kv.version,
                 lease: 0,
                 size: u32::try_from(kv.value.len()).unwrap_or(u32::MAX),
@@ -228,13 +229,13 @@ fn next_versions(index: &Index, range: &KeyRange) -> Vec<(Bytes, Version)> {
 }
 
 /// Validates the rows of a restore step, returning the reason if they are invalid.
-fn check_rows(rows: &[KeyValue], revision: i64) -> Result<(), &'static str> {
+fn check_rows(rows: &[KeyValue]) -> Result<(), &'static str> {
     let mut last: &[u8] = &[];
     for kv in rows {
         if *kv.key <= *last {
             return Err("a key is empty, out of order or duplicated");
         }
-        if kv.version <= 0 || !(1..=revision).contains(&kv.create_revision) || kv.lease != 0 {
+        if kv.version <= 0 || kv.create_revision <= 0 || kv.lease != 0 {
             return Err("a key has invalid metadata or a lease");
         }
         last = &kv.key;
