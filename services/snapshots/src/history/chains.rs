@@ -17,7 +17,7 @@ use hanse_base::simulation::is_planted;
 use hanse_controller::{CachedObject, ObjectRef, uptime};
 use std::time::Duration;
 
-/// Maximum number of chains of a tenant cluster. Beyond it, the oldest one is deleted early.
+/// Maximum number of chains of a tenant cluster, and of its snapshots that have started none.
 pub(super) const MAX_CHAINS: usize = 8;
 /// A chain is renewed once its changes are as large as its snapshot, within these two sizes. It ends at twice that
 /// size, which bounds the memory of a restore.
@@ -211,20 +211,16 @@ impl<'a> History<'a> {
     pub(super) fn expiries(&self, now: Timestamp) -> Vec<(&'a CachedObject<Snapshot>, Timestamp)> {
         let recorded = self.recorded();
         let uptime_seconds = uptime::cached(&self.cache.uptime);
+        let surplus = self.surplus(now);
 
         let mut expiries = Vec::new();
-        let mut newer_chains = 0;
         for &cached in self.snapshots.iter().rev() {
             let snapshot = cached.object.as_ref();
-            let is_surplus = newer_chains >= MAX_CHAINS;
-            if snapshot.status.changes.is_some() {
-                newer_chains += 1;
-            }
-
             if recorded.iter().any(|chain| chain.snapshot.name() == snapshot.name()) {
                 continue;
             }
-            let time = if is_surplus {
+
+            let time = if surplus.contains(&snapshot.name()) {
                 now
             } else {
                 self.expiry(snapshot).earliest(now, uptime_seconds)
@@ -232,6 +228,28 @@ impl<'a> History<'a> {
             expiries.push((cached, time));
         }
         expiries
+    }
+
+    /// Returns the names of the snapshots beyond [`MAX_CHAINS`], which are deleted early.
+    ///
+    /// Each restore starts a chain. By age alone, a few attempts to find the right time would delete the chain that has
+    /// that time.
+    fn surplus(&self, now: Timestamp) -> Vec<&'a str> {
+        let growing = Vec::from_iter(self.open().into_iter().chain(self.starting()));
+        let all = self.snapshots.iter().copied().map(|cached| cached.object.as_ref());
+        let (chains, failed): (Vec<&'a Snapshot>, Vec<&'a Snapshot>) =
+            all.partition(|snapshot| snapshot.status.changes.is_some());
+
+        let mut surplus = Vec::new();
+        for mut group in [chains, failed] {
+            let count = group.len().saturating_sub(MAX_CHAINS);
+            group.retain(|snapshot| growing.iter().all(|chain| chain.snapshot.name() != snapshot.name()));
+            group.sort_by_key(|snapshot| coverage(snapshot, now));
+            for snapshot in group.into_iter().take(count) {
+                surplus.push(snapshot.name());
+            }
+        }
+        surplus
     }
 
     fn expiry(&self, snapshot: &Snapshot) -> Expiry {
@@ -301,6 +319,22 @@ impl<'a> History<'a> {
 /// Returns the last time that was archived after a snapshot.
 fn last_time(snapshot: &Snapshot) -> Option<Timestamp> {
     snapshot.status.changes.as_ref()?.until()
+}
+
+/// Returns the part of the time since its start that the chain of `snapshot` can restore, in millionths. Of chains with
+/// the same length, the oldest has the least.
+fn coverage(snapshot: &Snapshot, now: Timestamp) -> u128 {
+    let Some(changes) = snapshot.status.changes.as_deref() else {
+        return 0;
+    };
+
+    let lengths = changes
+        .intervals
+        .iter()
+        .map(|interval| interval.until.since(interval.from));
+    let covered: Duration = lengths.sum();
+    let age = now.since(snapshot.status.taken_at.unwrap_or_default());
+    covered.as_millis() * 1_000_000 / age.as_millis().max(1)
 }
 
 /// Sorts intervals, and joins those that have no second between them.

@@ -280,3 +280,17 @@ fn chain_stays_for_its_period_in_uptime_and_for_a_restore_unless_there_are_too_m
     }
     assert_eq!(busy.steps(hour(10)), ["delete s0"]);
 }
+
+#[test]
+fn repeated_restores_do_not_delete_the_chain_that_they_search() {
+    let mut fixture = Fixture::new();
+    fixture.chain(0, 12, &json!({}));
+
+    // The newest chain has the least, but it reaches the present.
+    let newest = 11 + MAX_CHAINS as i64;
+    for number in 12..newest {
+        fixture.chain(number, number + 1, &json!({}));
+    }
+    fixture.chain(newest, newest, &json!({}));
+    assert_eq!(fixture.steps(hour(newest + 1)), ["delete s12"]);
+}
