@@ -70,7 +70,10 @@ impl Plan {
         let mut items = Vec::new();
         let mut has_unreadable = false;
         for stored in keys {
-            match Object::decode(&stored.value).filter(is_supported) {
+            match Object::decode(&stored.value)
+                .filter(is_supported)
+                .map(without_stateful_set)
+            {
                 None => has_unreadable = true,
                 Some(object) if object.group_kind() == ("", "Namespace") && object.metadata.name == namespace => {
                     own = Some(object);
@@ -99,6 +102,18 @@ fn is_supported(object: &Object) -> bool {
     object.format == Format::Protobuf || !matches!(object.group(), "" | "batch")
 }
 
+/// Removes a StatefulSet from the owners of a volume claim, so that the claim is restored first, with its old volume.
+/// The StatefulSet would create one with an empty volume. It adopts a claim that exists.
+fn without_stateful_set(mut object: Object) -> Object {
+    if object.group_kind() == ("", "PersistentVolumeClaim") {
+        object
+            .metadata
+            .owner_references
+            .retain(|owner| owner.kind != "StatefulSet");
+    }
+    object
+}
+
 /// Returns the resource in a key of the form `.../RESOURCE/NAMESPACE/NAME`.
 fn stored_resource(key: &[u8]) -> String {
     let resource = key.rsplit(|byte| *byte == b'/').nth(2);
@@ -107,9 +122,12 @@ fn stored_resource(key: &[u8]) -> String {
 
 fn reason_to_leave_out(object: &Object) -> Option<&'static str> {
     let metadata = &object.metadata;
+    let has_controller = metadata.owner_references.iter().any(|owner| owner.controller);
     if metadata.is_deleting {
         Some("it was being deleted")
-    } else if metadata.owner_references.iter().any(|owner| owner.controller) {
+    } else if has_controller && manifest::volume_name(object).is_some() {
+        Some("its controller recreates it, but not with its old volume")
+    } else if has_controller {
         Some("its controller recreates it")
     } else if is_of_platform(object) {
         Some("Hanse manages it")

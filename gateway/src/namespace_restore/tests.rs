@@ -184,6 +184,26 @@ fn objects_follow_what_they_need() {
 }
 
 #[test]
+fn claim_of_a_stateful_set_is_restored_before_it() {
+    let claim_of = |kind: &str| {
+        let spec = encode(&[(3, b"pv-1")]);
+        let claim = built_in("v1", "PersistentVolumeClaim", "data", &[(SPEC, &spec)]);
+        let mut claim = owned(claim, &format!("{kind}/db"), true);
+        claim.metadata.owner_references[0].kind = kind.to_owned();
+        claim
+    };
+
+    let plan = plan_of(&[built_in("apps/v1", "StatefulSet", "db", &[]), claim_of("StatefulSet")]);
+    let first = &plan.waves[0][0];
+    assert_eq!(first.object.kind, "PersistentVolumeClaim");
+    assert!(first.left_out.is_none() && first.object.metadata.owner_references.is_empty());
+
+    // A pod does not start with an ephemeral volume whose claim it does not own.
+    let plan = plan_of(&[claim_of("Pod")]);
+    assert!(plan.waves[0][0].left_out.unwrap().contains("not with its old volume"));
+}
+
+#[test]
 fn cycle_of_owners_loses_no_object() {
     let plan = plan_of(&[
         owned(core_object("ConfigMap", "a"), "ConfigMap/b", false),
