@@ -96,6 +96,11 @@ pub(super) fn manifests(past: &Object) -> Option<Vec<Manifest>> {
 
 /// Returns true if `current` has what the user had set in `past`.
 pub(super) fn is_same(past: &Object, current: &Object, has_status: bool) -> bool {
+    // No restore has had to change an object that was never deleted.
+    if past.metadata.uid == current.metadata.uid {
+        return without_identity(past).is_equivalent(&without_identity(current), has_status);
+    }
+
     match (comparable(past), comparable(current)) {
         (Some(past), Some(current)) => past.is_equivalent(&current, has_status),
         _ => false,

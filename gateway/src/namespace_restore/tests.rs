@@ -52,6 +52,11 @@ fn owned(mut object: Object, uid: &str, controller: bool) -> Object {
     object
 }
 
+fn recreated(mut object: Object) -> Object {
+    object.metadata.uid = "new".to_owned();
+    object
+}
+
 fn deleting(mut object: Object) -> Object {
     object.metadata.is_deleting = true;
     object
@@ -297,9 +302,18 @@ fn what_the_cluster_assigns_is_no_difference() {
 
     for (index, (past, current, expected)) in [
         (built_in("apps/v1", "Deployment", "web", &[]), revised, true),
-        (service("10.0.0.1", 1, "http"), service("10.0.0.2", 2, "http"), true),
+        (
+            service("10.0.0.1", 1, "http"),
+            recreated(service("10.0.0.2", 2, "http")),
+            true,
+        ),
+        (service("10.0.0.1", 1, "http"), service("10.0.0.1", 2, "http"), false),
         (service("10.0.0.1", 1, "http"), service("10.0.0.1", 1, "grpc"), false),
-        (service("None", 0, "http"), service("10.0.0.1", 0, "http"), false),
+        (
+            service("None", 0, "http"),
+            recreated(service("10.0.0.1", 0, "http")),
+            false,
+        ),
         (widget(1, "old"), widget(1, "new"), true),
         (widget(1, "old"), widget(2, "old"), false),
     ]
