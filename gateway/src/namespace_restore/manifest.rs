@@ -21,6 +21,9 @@ const JOB_UID_LABELS: [&str; 2] = ["batch.kubernetes.io/controller-uid", "contro
 /// Conditions of a Job whose result is decided.
 const JOB_ENDS: [&str; 4] = ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"];
 
+/// Note for work that may have finished after the restored time.
+const RUNS_AGAIN: &str = "it had not finished, so it runs again";
+
 // Field numbers from the `generated.proto` files of k8s.io/api.
 const JOB_SELECTOR: u32 = 4;
 const JOB_MANUAL_SELECTOR: u32 = 5;
@@ -29,6 +32,7 @@ const JOB_SUSPEND: u32 = 10;
 const JOB_CONDITIONS: u32 = 1;
 const CONDITION_TYPE: u32 = 1;
 const CONDITION_STATUS: u32 = 2;
+const POD_RESTART_POLICY: u32 = 3;
 const POD_NODE_NAME: u32 = 10;
 const POD_EPHEMERAL_CONTAINERS: u32 = 34;
 const POD_PHASE: u32 = 1;
@@ -78,7 +82,9 @@ pub(super) fn manifests(past: &Object) -> Option<Vec<Manifest>> {
         ("", "Pod") => {
             let assigned = [POD_NODE_NAME, POD_EPHEMERAL_CONTAINERS];
             let pod = edit_spec(&object, |spec| Some(spec.without(&assigned)))?;
-            vec![Manifest::new(pod, "")]
+            let policy = text(&pod.message()?.child(SPEC)?, POD_RESTART_POLICY);
+            let runs_once = matches!(policy.as_str(), "Never" | "OnFailure");
+            vec![Manifest::new(pod, if runs_once { RUNS_AGAIN } else { "" })]
         }
         ("batch", "Job") => {
             remove_job_uid(&mut object.metadata);
@@ -87,7 +93,7 @@ pub(super) fn manifests(past: &Object) -> Option<Vec<Manifest>> {
             vec![Manifest::new(edit_spec(&object, suspended_job)?, note)]
         }
         _ if finite_status(past).is_some() => {
-            vec![Manifest::new(object, "it had not finished, so it runs again")]
+            vec![Manifest::new(object, RUNS_AGAIN)]
         }
         _ => vec![Manifest::new(object, "")],
     };

@@ -369,6 +369,7 @@ fn pod_and_claim_lose_their_identity_and_their_bindings() {
     let restored = manifests(&pod("Running")).unwrap();
     let spec = restored[0].object.message().unwrap().child(SPEC).unwrap();
     assert_eq!([text(&spec, 3), text(&spec, 10)], ["Never", ""]);
+    assert!(restored[0].note.contains("runs again"));
 
     let spec = encode(&[(3, b"pv-1")]);
     let mut claim = built_in("v1", "PersistentVolumeClaim", "data", &[(SPEC, &spec)]);
