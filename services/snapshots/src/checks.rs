@@ -197,6 +197,7 @@ pub(crate) async fn check_earlier(
     for stored in cache.read(|cache| stored_in(cache, &tenant, &new.status.region)) {
         let mut snapshot = Snapshot::clone(&stored);
         snapshot.status.phase = check_until(ctx, files, &stored, Depth::Size, deadline).await?;
+        Box::pin(check_changes_until(ctx, files, &stored, Depth::Size, deadline)).await?;
 
         let can_expire = retention_of(schedule.as_ref(), &snapshot).is_some();
         if can_expire && snapshot.status.trigger == new.status.trigger {

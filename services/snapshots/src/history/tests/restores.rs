@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use hanse_api::Timestamp;
 use hanse_api::fleet::StoreLimits;
-use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{PROJECTS, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::services::Snapshot;
 use hanse_api::services::history::ChangeArchive;
 use hanse_api::services::snapshot::{SnapshotPhase, SnapshotTrigger};
@@ -27,7 +27,7 @@ use hanse_base::clock::{Clock, SharedClock};
 use hanse_base::rng::{Rng as _, SeededRng, SystemRng};
 use hanse_base::supervisor::Supervisor;
 use hanse_controller::secret_cipher::{KEY_COPY_PREFIX, SecretCipher, key_copies};
-use hanse_controller::{Fence, Manager, Scope, SharedCache, StepCtx, StepError, key_of};
+use hanse_controller::{Cache as _, Delta, Fence, Manager, ObjectRef, Scope, SharedCache, StepCtx, StepError, key_of};
 use hanse_crypto::seal::Sealer;
 use hanse_net::http_client::{Guard, OutboundConfig};
 use hanse_state::backup::{self, Header};
@@ -446,6 +446,25 @@ async fn damaged_or_missing_file_is_an_error_and_is_recorded_until_it_is_back() 
         Box::pin(check).await.unwrap();
         assert_eq!(fixture.changes(&snapshot).await.read_error, "");
     }
+}
+
+#[tokio::test]
+async fn files_of_changes_are_checked_before_another_snapshot_completes() {
+    let fixture = Fixture::new().await;
+    let (snapshot, mut feed) = Box::pin(fixture.chain_with_pending_pod()).await;
+    fixture.write(&snapshot, &mut feed).await.unwrap();
+    let file = fixture.changes(&snapshot).await.files.remove(0);
+    std::fs::remove_file(fixture.directory.path().join(file.path)).unwrap();
+
+    let key = ObjectRef::new(NAMESPACE, snapshot.name());
+    let stored = json!(fixture.latest(&snapshot).await).to_string();
+    let mut cache = SnapshotCache::default();
+    cache.apply(&Delta::put(SNAPSHOTS, key, stored, 1));
+    let cache = SharedCache::new(cache);
+
+    let check = checks::check_earlier(&fixture.ctx, &fixture.files, &cache, &snapshot);
+    Box::pin(check).await.unwrap();
+    assert!(fixture.changes(&snapshot).await.read_error.contains("missing"));
 }
 
 #[tokio::test]
