@@ -347,20 +347,29 @@ fn table(snapshots: &[Served<Snapshot>], now: Timestamp, is_wide: bool) -> Table
             row.push(storage(snapshot));
         }
 
-        let expiry = status
-            .expires
-            .map(|time| format!("tenant cluster deleted; kept until {time}"));
-        let mut notes = vec![
-            snapshot.spec.description.clone(),
-            status.message.clone(),
-            status.deletion_error.clone(),
-            expiry.unwrap_or_default(),
-        ];
-        notes.retain(|note| !note.is_empty());
-        row.push(notes.join("; "));
+        row.push(note(snapshot));
         table.row(row);
     }
     table
+}
+
+fn note(snapshot: &Snapshot) -> String {
+    let status = &snapshot.status;
+    let damaged = status.changes.as_ref().filter(|changes| !changes.read_error.is_empty());
+    let damage = damaged.map(|changes| format!("cannot read the archived changes: {}", changes.read_error));
+    let expiry = status
+        .expires
+        .map(|time| format!("tenant cluster deleted; kept until {time}"));
+
+    let mut notes = vec![
+        snapshot.spec.description.clone(),
+        status.message.clone(),
+        damage.unwrap_or_default(),
+        status.deletion_error.clone(),
+        expiry.unwrap_or_default(),
+    ];
+    notes.retain(|note| !note.is_empty());
+    notes.join("; ")
 }
 
 async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
@@ -442,6 +451,13 @@ mod tests {
     fn missing_history_is_explained() {
         let notes = schedule_notes(&VirtualClusterInstance::default());
         assert!(notes.concat().contains("set snapshots.auto.historyHours"), "{notes:?}");
+    }
+
+    #[test]
+    fn note_says_why_the_times_of_a_snapshot_are_missing() {
+        let status = serde_json::json!({ "changes": { "readError": "the file is missing" } });
+        let snapshot: Snapshot = crate::client::decoded(serde_json::json!({ "status": status }));
+        assert_eq!(note(&snapshot), "cannot read the archived changes: the file is missing");
     }
 
     #[test]
