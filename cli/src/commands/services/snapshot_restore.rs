@@ -194,7 +194,10 @@ async fn source_path(
         .require()
         .await;
     let own = path(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), Some(&args.tenant));
-    if live.is_ok() && (args.into.is_none() || args.snapshot.is_none()) {
+    if let Ok(live) = &live
+        && (args.into.is_none()
+            || !may_be_of_predecessor(args.snapshot.as_deref(), at, live.metadata.creation_timestamp))
+    {
         return Ok(own);
     }
 
@@ -223,6 +226,11 @@ async fn source_path(
         }
         (_, Some(found)) => Ok(path(&SNAPSHOTS, Some(&namespace), Some(&found.metadata.name))),
     }
+}
+
+/// Returns true if `snapshot` or `at` may refer to a deleted tenant cluster with the name of one that was `created`.
+fn may_be_of_predecessor(snapshot: Option<&str>, at: Option<Timestamp>, created: Option<Timestamp>) -> bool {
+    snapshot.is_some() || at.zip(created).is_some_and(|(at, created)| at < created)
 }
 
 /// Waits until the restore `id` has completed, and the tenant cluster `name` is ready or asleep.
@@ -287,6 +295,24 @@ pub(crate) async fn wait_for_data(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn time_before_the_creation_refers_to_a_deleted_tenant_cluster() {
+        let created = Some(Timestamp::from_millis(5000));
+        for (snapshot, at, expected) in [
+            (None, Some(4000), true),
+            (None, Some(5000), false),
+            (None, None, false),
+            (Some("nightly"), None, true),
+        ] {
+            let at = at.map(Timestamp::from_millis);
+            assert_eq!(
+                may_be_of_predecessor(snapshot, at, created),
+                expected,
+                "{snapshot:?}, {at:?}"
+            );
+        }
+    }
 
     #[test]
     fn time_is_a_timestamp_with_a_zone_or_a_duration_before_now() {
