@@ -116,7 +116,7 @@ fn majority_shows_the_last_contact_and_what_a_write_off_loses() {
         let reply = match path.split('?').next().unwrap().rsplit('/').next().unwrap() {
             "eu" => object("eu", cut_off),
             "regions" => json!({"items": [object("eu", cut_off)]}),
-            "train" => object("train", json!({"store": cut_off})),
+            "train" => object("train", json!({"phase": "Unknown", "store": cut_off})),
             "virtualclusterinstances" => json!({"items": [object("train", json!({"store": cut_off}))]}),
             "projects" => json!({"items": [object("ml", json!({"quotas": {"allowances": [cut_off]}}))]}),
             _ => json!({"items": []}),
@@ -130,7 +130,7 @@ fn majority_shows_the_last_contact_and_what_a_write_off_loses() {
         ("region list", "CutOff"),
         ("list", "d old)"),
         ("get train", "Cut off:"),
-        ("get train", "Unknown (last known: "),
+        ("get train", "Phase:       Unknown\n"),
         ("get train", "not confirmed"),
         ("node list train", "eu is cut off"),
         ("region write-off eu", "ml/train\n  - its allowance of 8 pods in ml"),

@@ -284,12 +284,7 @@ pub(crate) fn describe(
     }
 
     let store = &vci.status.store;
-    let phase = tenant::shown_phase(vci);
-    match store.cut_off_since {
-        Some(_) => line("Phase", &format!("Unknown (last known: {phase})")),
-        None => line("Phase", phase),
-    }
-
+    line("Phase", tenant::shown_phase(vci));
     line("Cut off", &objects::cell(describe_cut_off(vci, now)));
     if store.cut_off_since.is_some() && !store.autonomous {
         line("Warning", "it is not confirmed that it still works in its region");
