@@ -43,7 +43,7 @@ mod testing;
 pub use agents::enrolment::enrol;
 pub use agents::reports::Reports;
 pub use apps::Apps;
-pub use availability::{QuorumView, ReadQuorums, ReplicaView};
+pub use availability::{QuorumView, ReadQuorums, ReplicaView, mark_unobserved};
 pub use coordinator::ControllerStatus;
 pub use expiry::Expiry;
 pub use garbage_collector::{ApiServer, GarbageCollector};

@@ -270,6 +270,30 @@ fn wait_for_learner(site: &Installation, revision: i64) -> Result<()> {
 }
 
 #[test]
+fn time_in_which_the_only_voter_was_stopped_is_an_outage() -> Result<()> {
+    let site = Installation::up()?;
+    step(&site, "store-group create eu-local --region eu")?;
+    create_bank(&site)?;
+    wait_for_autonomy(&site)?;
+
+    // A record stays up for 15 seconds without a log, and the region needs one that it can continue.
+    eventually("20 seconds of uptime", || {
+        let report = site.json("tenant availability bank")?;
+        ensure!(report["months"][0]["upSeconds"].as_f64() > Some(20.0), "{report}");
+        Ok(())
+    })?;
+
+    step(&site, "kill eu")?;
+    site.wait_for("hanse tenant availability bank | grep '^bank is unobserved'")?;
+    step(&site, "start eu")?;
+    site.wait_for("hanse tenant availability bank | grep '^bank is up'")?;
+
+    let report = site.json("tenant availability bank")?;
+    ensure!(report["months"][0]["downSeconds"].as_f64() >= Some(15.0), "{report}");
+    site.finish()
+}
+
+#[test]
 fn group_moves_to_its_learner_when_its_region_is_lost() -> Result<()> {
     let site = Installation::up()?;
     step(&site, "store-group create eu-local --region eu --learner us-1")?;

@@ -7,8 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hanse_api::Timestamp;
 use hanse_api::kinds::INCIDENT_LOGS;
-use hanse_api::tenants::availability::{IncidentLog, LOG_INTERVAL};
+use hanse_api::tenants::availability::{IncidentLog, LOG_INTERVAL, Trouble};
 use hanse_base::clock::{SharedClock, timeout};
 use hanse_base::supervisor::error_chain;
 use hanse_controller::reconciler::COMMIT_TIMEOUT;
@@ -16,7 +17,7 @@ use hanse_controller::{ObjectRef, SharedCache};
 use hanse_state::StoreError;
 use hanse_state::objects::{Conflict as _, ObjectError, Objects, Op};
 
-use super::observer::{Observer, log_name, regional_log_name};
+use super::observer::{MANAGEMENT_LOG, Observer, log_name, regional_log_name};
 use crate::cache::ManagementCache;
 
 /// Interval at which a server checks whether it is its turn.
@@ -99,6 +100,21 @@ pub(super) async fn run(
             Err(error) => tracing::warn!(error = error_chain(&error), "cannot write the incident log; will retry"),
         }
     }
+}
+
+/// Records the time from the end of the management group's log until `now` as unobserved, in a recovery or a restore.
+/// It would otherwise count as an outage, although the lost servers may have served and extended the log.
+///
+/// # Errors
+///
+/// Returns an error if the log cannot be read or written.
+pub async fn mark_unobserved(objects: &Objects, now: Timestamp) -> Result<(), ObjectError> {
+    let Some(mut log) = objects.api::<IncidentLog>().get_readable(MANAGEMENT_LOG).await? else {
+        return Ok(());
+    };
+
+    log.object.spec.observe(Some(Trouble::Unobserved), now, now);
+    objects.commit(vec![log.update()?]).await.map(drop)
 }
 
 /// Commits the planned operations, if there are any, and returns the revision.

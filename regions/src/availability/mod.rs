@@ -27,6 +27,7 @@ use self::observer::Observer;
 use self::recorder::Recorder;
 use crate::cache::ManagementCache;
 
+pub use self::log_writer::mark_unobserved;
 pub use self::observer::{QuorumView, ReadQuorums, ReplicaView};
 
 /// Starts the observer and the writer of the log in `objects`, and registers the controller and the metrics.

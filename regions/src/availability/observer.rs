@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hanse_api::Timestamp;
+use hanse_api::fleet::store_group::BUILT_IN_ID;
 use hanse_api::tenants::availability::{IncidentLogSpec, Trouble};
 use hanse_base::clock::SharedClock;
 use hanse_base::fault_injection::Bug;
@@ -19,10 +20,12 @@ use crate::cache::ManagementCache;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two samples above which this server was paused or its clock has jumped.
 const MAX_GAP: Duration = Duration::from_millis(2500);
+/// Length of a pause from which it counts as a restart. By then, servers with a quorum have taken over the log.
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// Time without a leader below which a group counts as available. A transfer of the leadership only delays requests.
 const MIN_LEADERLESS_TIME: Duration = Duration::from_secs(1);
 /// Name of the incident log of the management group.
-const MANAGEMENT_LOG: &str = "management";
+pub(super) const MANAGEMENT_LOG: &str = "management";
 
 /// What one replica knows about the leader of its group.
 #[derive(Clone, Copy, Debug)]
@@ -68,17 +71,58 @@ pub(super) struct Observer {
 
 /// The observations of one server.
 struct Seen {
+    /// Time since which it has been running. The log starts later once it has dropped an incident.
+    started: Timestamp,
     log: IncidentLogSpec,
     /// Time before the end of the log to which an incident may still be dated back.
     in_doubt: Duration,
 }
 
 impl Seen {
+    const fn new(now: Timestamp) -> Self {
+        Self {
+            started: now,
+            log: IncidentLogSpec::new(now),
+            in_doubt: Duration::ZERO,
+        }
+    }
+
     /// Returns the part of the log that no later sample changes. A stored log is never corrected.
     fn settled(&self) -> IncidentLogSpec {
         let mut log = self.log.clone();
         log.rewind(log.end().minus(self.in_doubt));
         log
+    }
+
+    /// Returns `stored`, extended by these observations.
+    ///
+    /// Servers with a quorum keep extending the log. So if it ends before this server's start, the registry has had no
+    /// quorum in between, although no running server has seen that.
+    fn appended_to(&self, stored: &IncidentLogSpec, cache: &ManagementCache) -> IncidentLogSpec {
+        let settled = self.settled();
+        let started = self.started.min(settled.end());
+
+        let mut log = stored.clone();
+        if log.end() < started {
+            log.observe(Some(standstill(cache)), stored.end(), started);
+        }
+        log.extend(&settled);
+        log
+    }
+}
+
+/// Returns the trouble of a time in which the registry of `cache` had no quorum.
+fn standstill(cache: &ManagementCache) -> Trouble {
+    let groups = if let Some((own, _)) = &cache.registry {
+        BTreeSet::from([*own])
+    } else {
+        // These have the same voters as the management group.
+        let everywhere = cache.groups.all.objects().filter(|group| !group.spec.is_regional());
+        everywhere.map(|group| group.status.id).chain([BUILT_IN_ID]).collect()
+    };
+    Trouble::NoQuorum {
+        groups,
+        management: true,
     }
 }
 
@@ -96,12 +140,8 @@ type Contacts = BTreeMap<u32, Duration>;
 
 impl Observer {
     pub(super) fn new(cache: Arc<SharedCache<ManagementCache>>, clock: SharedClock) -> Self {
-        let seen = Seen {
-            log: IncidentLogSpec::new(clock.wall()),
-            in_doubt: Duration::ZERO,
-        };
         Self {
-            seen: Arc::new(Mutex::new(seen)),
+            seen: Arc::new(Mutex::new(Seen::new(clock.wall()))),
             cache,
             clock,
         }
@@ -110,6 +150,7 @@ impl Observer {
     /// Takes samples until the future is dropped.
     pub(super) async fn run(self, quorums: ReadQuorums) {
         let mut contacts = Contacts::new();
+        let mut sampled_at = self.clock.mono();
         loop {
             self.clock.sleep(SAMPLE_INTERVAL).await;
 
@@ -117,7 +158,13 @@ impl Observer {
             let mono = self.clock.mono();
             let found = self.cache.read(|cache| assess(cache, &view, &mut contacts, mono));
             let now = self.clock.wall();
-            sample(&mut self.seen.lock(), &found, view.rejects_credentials, now);
+
+            let mut seen = self.seen.lock();
+            if mono.saturating_sub(sampled_at) > MAX_PAUSE {
+                *seen = Seen::new(now);
+            }
+            sample(&mut seen, &found, view.rejects_credentials, now);
+            sampled_at = mono;
         }
     }
 
@@ -129,14 +176,11 @@ impl Observer {
 
     /// Returns the stored log `name`, extended by what this server has seen since.
     pub(super) fn current_log(&self, cache: &ManagementCache, name: &str) -> IncidentLogSpec {
-        let seen = self.seen.lock().settled();
-        let Some(stored) = cache.incident_logs.get_by_name(name) else {
-            return seen;
-        };
-
-        let mut log = stored.object.spec.clone();
-        log.extend(&seen);
-        log
+        let seen = self.seen.lock();
+        match cache.incident_logs.get_by_name(name) {
+            Some(stored) => seen.appended_to(&stored.object.spec, cache),
+            None => seen.settled(),
+        }
     }
 }
 
@@ -171,6 +215,8 @@ fn assess(cache: &ManagementCache, view: &QuorumView, contacts: &mut Contacts, m
 }
 
 fn sample(seen: &mut Seen, found: &Quorums, rejects_credentials: bool, now: Timestamp) {
+    // Otherwise all time would be before the start, if the clock was ahead then.
+    seen.started = seen.started.min(now);
     seen.in_doubt = found.in_doubt;
     if now.since(seen.log.end()) > MAX_GAP {
         seen.log.observe(Some(Trouble::Unobserved), now, now);
@@ -190,6 +236,7 @@ fn sample(seen: &mut Seen, found: &Quorums, rejects_credentials: bool, now: Time
 mod tests {
     use super::*;
     use crate::testing::{Fixture, START};
+    use hanse_api::tenants::availability::{AvailabilityRecordSpec, OutageCause, Service, Situation};
 
     fn replica(has_leader: bool, staleness_millis: u64) -> ReplicaView {
         ReplicaView {
@@ -205,18 +252,11 @@ mod tests {
         }
     }
 
-    fn nothing_seen() -> Seen {
-        Seen {
-            log: IncidentLogSpec::new(START),
-            in_doubt: Duration::ZERO,
-        }
-    }
-
     /// Takes one sample of each state of a replica, half a second apart, on a server that has run for an hour.
     fn observe(states: &[ReplicaView]) -> Seen {
         let fixture = Fixture::new();
         let mut contacts = Contacts::new();
-        let mut seen = nothing_seen();
+        let mut seen = Seen::new(START);
         let mut elapsed = Duration::ZERO;
         for state in states {
             elapsed += Duration::from_millis(500);
@@ -269,13 +309,53 @@ mod tests {
     }
 
     #[test]
-    fn pause_of_the_observer_is_not_an_outage() {
+    fn time_in_which_no_server_extended_the_log_is_an_outage() {
+        use OutageCause::{NoManagementQuorum, StoreUnavailable};
+        let second = |number: u64| START.plus(Duration::from_secs(number));
+
+        // The stored log ends at 10 s. The server starts at the given second, and samples from 60 s to 70 s.
+        for (case, registry, group, started, expected) in [
+            ("region", Some(5), Some(5), 60, vec![(StoreUnavailable, 50.0)]),
+            ("installation", None, Some(1), 60, vec![(StoreUnavailable, 50.0)]),
+            ("state in the host", None, None, 60, vec![(NoManagementQuorum, 50.0)]),
+            (
+                "the clock was ahead",
+                None,
+                Some(1),
+                999,
+                vec![(StoreUnavailable, 50.0)],
+            ),
+        ] {
+            let mut fixture = Fixture::new();
+            fixture.cache.registry = registry.map(|group| (group, "eu".to_owned()));
+            let mut stored = IncidentLogSpec::new(START);
+            stored.observe(None, second(10), second(10));
+
+            let mut seen = Seen::new(second(started));
+            for number in 60..=70 {
+                sample(&mut seen, &Quorums::default(), false, second(number));
+            }
+            let log = seen.appended_to(&stored, &fixture.cache);
+
+            let situation = Situation {
+                service: Service::Up { cluster: "eu".into() },
+                group,
+                log: String::new(),
+            };
+            let report = AvailabilityRecordSpec::new("uid".into(), situation, START).into_report(&log, second(70));
+            let outages = Vec::from_iter(report.outages.iter().map(|outage| (outage.cause, outage.seconds)));
+            assert_eq!((outages, report.unobserved.len()), (expected, 0), "{case}");
+        }
+    }
+
+    #[test]
+    fn short_pause_of_the_observer_is_not_an_outage() {
         let no_quorum = Trouble::NoQuorum {
             groups: BTreeSet::new(),
             management: true,
         };
         for (seconds, expected) in [(1, no_quorum), (3, Trouble::Unobserved)] {
-            let mut seen = nothing_seen();
+            let mut seen = Seen::new(START);
             let now = START.plus(Duration::from_secs(seconds));
             sample(&mut seen, &Quorums::default(), true, now);
             assert_eq!(seen.log.ongoing(), Some(&expected));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hanse_api::kinds::{AVAILABILITY_RECORDS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::tenants::VirtualClusterInstance;
-use hanse_api::tenants::availability::{AvailabilityState, OutageCause};
+use hanse_api::tenants::availability::{AvailabilityReport, AvailabilityState, OutageCause};
 use hanse_api::tenants::home::apply_commands;
 use hanse_api::tenants::sleep::Client;
 use hanse_api::tenants::sleep::annotations::FORCE;
@@ -164,26 +164,51 @@ async fn server_that_was_cut_off_alone_records_no_outage() {
     );
 }
 
-#[tokio::test]
-async fn time_without_a_server_is_unobserved() {
-    let mut sim = ready_tenant().await;
-    for region in REGIONS {
-        sim.kill(region);
-    }
-    advance(&sim, 60).await;
-    assert_eq!(sim.availability("shop").await.state, AvailabilityState::Unobserved);
+/// Checks that `shop` is up, and that a minute without servers counts in `total` and not in `other`.
+fn assert_minute(report: &AvailabilityReport, total: f64, other: f64) {
+    assert_eq!(report.state, AvailabilityState::Up, "{report:#?}");
 
-    for region in REGIONS {
-        sim.start(region).await;
+    // The stored log ends a few seconds before the last server does.
+    assert!((60.0..=70.0).contains(&total) && other <= 4.0, "{report:#?}");
+}
+
+#[tokio::test]
+async fn time_without_a_server_is_an_outage_unless_the_data_was_restored() {
+    for is_restored in [false, true] {
+        let mut sim = ready_tenant().await;
+        for region in REGIONS {
+            sim.kill(region);
+        }
+        advance(&sim, 60).await;
+        assert_eq!(sim.availability("shop").await.state, AvailabilityState::Unobserved);
+
+        if is_restored {
+            super::mark_unobserved(&sim.objects, sim.clock.wall()).await.unwrap();
+        }
+        for region in REGIONS {
+            sim.start(region).await;
+        }
+        advance(&sim, 30).await;
+
+        let report = sim.availability("shop").await;
+        let month = &report.months[0];
+        if is_restored {
+            assert_minute(&report, month.unobserved_seconds, month.down_seconds);
+        } else {
+            assert_minute(&report, month.down_seconds, month.unobserved_seconds);
+        }
     }
+}
+
+#[tokio::test]
+async fn long_pause_of_all_servers_is_an_outage() {
+    let sim = ready_tenant().await;
+    sim.clock.advance(Duration::from_secs(60));
     advance(&sim, 30).await;
 
     let report = sim.availability("shop").await;
-    assert_eq!(report.state, AvailabilityState::Up, "{report:#?}");
-    assert!(
-        (60.0..=66.0).contains(&report.months[0].unobserved_seconds),
-        "{report:#?}"
-    );
+    let month = &report.months[0];
+    assert_minute(&report, month.down_seconds, month.unobserved_seconds);
 }
 
 #[tokio::test]

@@ -397,6 +397,7 @@ impl Survivor {
     }
 
     /// Revokes the keys of the lost servers, fences the hosts that they may have chosen, and keeps their machines.
+    /// What they have recorded of availability since this server's data is unknown.
     async fn lock_out(
         &self,
         deps: &LocalStoreDeps,
@@ -422,6 +423,7 @@ impl Survivor {
         let ids = BTreeSet::from_iter(groups.iter().map(|group| group.0));
         Box::pin(fencing::abort_migrations(&objects, &ids)).await?;
         hanse_nodes::keep_unclaimed_machines(&objects).await?;
+        hanse_regions::mark_unobserved(&objects, deps.clock.wall()).await?;
         host_epochs::raise_all(&objects, tenants.as_ref(), deps.clock.wall()).await
     }
 }
