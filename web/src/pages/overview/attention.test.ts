@@ -82,6 +82,36 @@ test('a region that is cut off is one problem, whose next step depends on who re
   ]);
 });
 
+test('a lost region is one problem, with its store group and its hosts', () => {
+  const regional = tenant({ phase: 'Unknown', store: { region: 'ap', group: 'local', cutOffSince: OLD } });
+  const hosted = tenant({ reason: 'AgentOffline', placement: { cluster: 'ap-a' }, ...unmet('Ready', OLD) });
+  const clusters = [{ metadata: { name: 'ap-a' }, spec: { region: 'ap' } }] as Cluster[];
+  const group: Fault = { kind: 'GroupNotReady', name: 'local', text: 'Not ready.', region: 'ap' };
+
+  for (const kind of ['RegionDown', 'RegionCutOff'] as const) {
+    const faults: Fault[] = [{ kind, name: 'ap', text: 'Lost.' }, group];
+    expect(problems({ tenants: [regional, hosted], clusters, faults })).toMatchObject([
+      {
+        title: 'Lost',
+        detail: 'Store groups that are not ready: local. Connected clusters that are offline: ap-a.',
+        affected: [regional, hosted],
+        next: expect.stringContaining('`hanse region replace ap`'),
+      },
+    ]);
+  }
+});
+
+test('a store group that has stopped although its voters respond is the cause, and not its region', () => {
+  const regional = tenant({ phase: 'Unknown', store: { region: 'ap', group: 'local', cutOffSince: OLD } });
+  const faults: Fault[] = [
+    { kind: 'RegionCutOff', name: 'ap', text: 'Cut off.' },
+    { kind: 'GroupNotReady', name: 'local', text: 'Not ready.', region: 'ap', votersRespond: true },
+  ];
+  expect(problems({ tenants: [regional], faults })).toMatchObject([
+    { affected: [regional], next: 'If this lasts, run `hanse store-group repair local`.' },
+  ]);
+});
+
 test('an offline host names the tenant clusters that wait for it or have left it, also to a member', () => {
   const waiting = tenant({ reason: 'AgentOffline', placement: { cluster: 'eu' }, ...unmet('Ready', OLD) });
   const leftBy = (reason: string) =>

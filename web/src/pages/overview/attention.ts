@@ -1,4 +1,4 @@
-import type { Cluster, Tenant } from '@/api/resources';
+import type { Tenant } from '@/api/resources';
 import { countBy } from '@/lib/count';
 import { plural, sentence } from '@/lib/format';
 import { paths, withSearch } from '@/lib/paths';
@@ -12,9 +12,8 @@ import {
   waitingFor,
 } from '@/lib/tenant';
 import type { Finding } from '../operations/diagnostics';
-import type { Fault } from '../regions/health';
 import type { Problem as WorkloadProblem } from '../workloads/census';
-import { failoverProblems, hostProblems, storeProblems } from './causes';
+import { failoverProblems, hostProblems, storeProblems, type Installation } from './causes';
 import type { Problem } from './problem';
 
 /** A tenant cluster that has been starting or terminating for this long is probably stuck. */
@@ -26,11 +25,7 @@ const OTHER_CHECKS = ['certificates', 'clock', 'disk', 'moves'];
 const READ_LOGS = 'Open it, and read its conditions and logs.';
 const TAKE_SNAPSHOT = 'Remove the cause. To check the storage, open Snapshots and take one.';
 
-export interface Fleet {
-  tenants: readonly Tenant[];
-  clusters: readonly Cluster[];
-  /** Problems of the servers. Empty for a user who may not read them. */
-  faults: readonly Fault[];
+export interface Fleet extends Installation {
   /** The findings of `hanse doctor`. Only administrators have them. */
   findings?: readonly Finding[];
   /** Problems of the workloads in some of the tenant clusters, most serious first. */
@@ -139,8 +134,8 @@ function bySeverity(problems: Problem[]): Problem[] {
 /** Returns what needs attention, most serious first. `now` is in milliseconds since the epoch. */
 export function findProblems(fleet: Fleet, now: number): Problem[] {
   const { tenants, clusters, faults, findings = [], inside = [] } = fleet;
-  const ofStores = storeProblems(faults, tenants);
-  const ofHosts = hostProblems(clusters, tenants);
+  const ofStores = storeProblems(fleet);
+  const ofHosts = hostProblems(fleet);
 
   // A tenant cluster that waits for a part of the installation is named under that part, and not again.
   const affected = new Set([...ofStores, ...ofHosts].flatMap((cause) => cause.affected ?? []));

@@ -7,6 +7,7 @@ import type { Cluster, Tenant } from '@/api/resources';
 import { command, cutOffSince, sentence } from '@/lib/format';
 import { paths, withSearch } from '@/lib/paths';
 import { findCondition, hostOf, tenantState } from '@/lib/tenant';
+import { clustersIn, regionOf } from '../clusters/cluster';
 import type { Fault } from '../regions/health';
 import type { Problem } from './problem';
 
@@ -19,8 +20,33 @@ const inRegion = (tenants: readonly Tenant[], name: string) =>
 const inGroup = (tenants: readonly Tenant[], name: string) =>
   tenants.filter(({ status }) => status?.store?.group === name);
 
-/** Returns the problem of a fault, for a user who may read the servers. */
-function faultProblem({ kind, name, text }: Fault, tenants: readonly Tenant[]): Problem {
+const isOfRegion = ({ kind }: Fault) => kind === 'RegionDown' || kind === 'RegionCutOff';
+const isOffline = ({ status }: Cluster) => !status?.online;
+
+/** What the user may read of the installation. */
+export interface Installation {
+  tenants: readonly Tenant[];
+  clusters: readonly Cluster[];
+  /** Problems of the servers. Empty for a user who may not read them. */
+  faults: readonly Fault[];
+}
+
+/** Returns what has failed together with a region, and the tenant clusters that any of it affects. */
+function lostWith(region: string, { tenants, clusters, faults }: Installation): Pick<Problem, 'detail' | 'affected'> {
+  const groups = faults.filter((fault) => fault.region === region).map(({ name }) => name);
+  const hosts = clustersIn(clusters.filter(isOffline), region).map(({ metadata }) => metadata.name);
+  const parts = [
+    groups.length > 0 && `Store groups that are not ready: ${groups.join(', ')}.`,
+    hosts.length > 0 && `Connected clusters that are offline: ${hosts.join(', ')}.`,
+  ];
+
+  const affected = new Set([...inRegion(tenants, region), ...hosts.flatMap((host) => tenantsOfHost(tenants, host))]);
+  return { detail: parts.filter(Boolean).join(' ') || undefined, affected: [...affected] };
+}
+
+/** Returns the problem of a fault, for a user who may read the servers. The commands are those of `hanse doctor`. */
+function faultProblem({ kind, name, text, region = '', votersRespond }: Fault, installation: Installation): Problem {
+  const { tenants } = installation;
   const problem = { tone: 'danger', title: text.replace(/\.$/, ''), to: '/regions' } as const;
 
   switch (kind) {
@@ -28,8 +54,8 @@ function faultProblem({ kind, name, text }: Fault, tenants: readonly Tenant[]): 
     case 'RegionCutOff':
       return {
         ...problem,
-        affected: inRegion(tenants, name),
-        next: `Start its servers or restore its network. If they are gone, run ${code('region', 'replace', name)}.`,
+        ...lostWith(name, installation),
+        next: `Start its machines or restore its network. If they are gone, run ${code('region', 'replace', name)}.`,
         to: withSearch('/regions', { region: name }),
       };
     case 'NoLeader':
@@ -44,7 +70,9 @@ function faultProblem({ kind, name, text }: Fault, tenants: readonly Tenant[]): 
       return {
         ...problem,
         affected: inGroup(tenants, name),
-        next: `Start its servers. If they are lost for good, run ${code('store-group', 'repair', name)}.`,
+        next: votersRespond
+          ? `If this lasts, run ${code('store-group', 'repair', name)}.`
+          : `Start its servers. If they are lost for good, run ${code('region', 'replace', region)}.`,
       };
     case 'GroupNeedsRestore':
       return { ...problem, affected: inGroup(tenants, name), next: `Run ${code('doctor')} for the command.` };
@@ -83,17 +111,32 @@ function restoreProblems(tenants: readonly Tenant[]): Problem[] {
   }));
 }
 
-/** Returns the failures of regions, servers and store groups. */
-export function storeProblems(faults: readonly Fault[], tenants: readonly Tenant[]): Problem[] {
+/**
+ * Returns the regions whose loss explains the failures in them. A region also looks cut off if its servers respond
+ * and its store group has stopped. Then the group is the cause.
+ */
+function lostRegions(faults: readonly Fault[]): string[] {
+  const isExplained = (name: string) => faults.some(({ region, votersRespond }) => region === name && votersRespond);
+  return faults.filter((fault) => isOfRegion(fault) && !isExplained(fault.name)).map(({ name }) => name);
+}
+
+/** Returns the failures of regions, servers and store groups, one for each cause. */
+export function storeProblems(installation: Installation): Problem[] {
+  const { faults, tenants } = installation;
   const restores = restoreProblems(tenants);
-  const cutOff = faults.filter(({ kind }) => kind === 'RegionCutOff').map(({ name }) => name);
-  const elsewhere = tenants.filter(({ status }) => !cutOff.includes(status?.store?.region ?? ''));
+  const reported = new Set(faults.filter(isOfRegion).map(({ name }) => name));
+  const elsewhere = tenants.filter(({ status }) => !reported.has(status?.store?.region ?? ''));
+
+  const lost = lostRegions(faults);
+  const causes = faults.filter((fault) =>
+    isOfRegion(fault) ? lost.includes(fault.name) : !lost.includes(fault.region ?? ''),
+  );
 
   // The tenant clusters of a group that needs a restore have the command.
   const hasCommand = (group: string) => inGroup(tenants, group).some(({ status }) => status?.store?.restoreCommand);
-  const others = faults.filter(({ kind, name }) => kind !== 'GroupNeedsRestore' || !hasCommand(name));
+  const others = causes.filter(({ kind, name }) => kind !== 'GroupNeedsRestore' || !hasCommand(name));
 
-  return [...others.map((fault) => faultProblem(fault, tenants)), ...cutOffProblems(elsewhere), ...restores];
+  return [...others.map((fault) => faultProblem(fault, installation)), ...cutOffProblems(elsewhere), ...restores];
 }
 
 /** Returns the latest move of a tenant cluster, if that was a failover. */
@@ -121,9 +164,10 @@ function clusterProblem({ metadata: { name }, status }: Cluster, tenants: readon
   };
 }
 
-/** Returns the connected clusters that are offline. */
-export function hostProblems(clusters: readonly Cluster[], tenants: readonly Tenant[]): Problem[] {
-  const offline = clusters.filter(({ status }) => !status?.online);
+/** Returns the connected clusters that are offline, except those that are named under their lost region. */
+export function hostProblems({ clusters, tenants, faults }: Installation): Problem[] {
+  const lost = lostRegions(faults);
+  const offline = clusters.filter((cluster) => isOffline(cluster) && !lost.includes(regionOf(cluster) ?? ''));
 
   const visible = new Set(clusters.map(({ metadata }) => metadata.name));
   const unreachable = tenants.filter((tenant) => tenant.status?.reason === 'AgentOffline');

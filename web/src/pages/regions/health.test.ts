@@ -15,6 +15,15 @@ describe('summarizeRegions', () => {
   });
 
   test.each([
+    ['eu-1', true],
+    ['gone-1', false],
+  ])('a lost store group with the voter %s says whether that responds', (voter, votersRespond) => {
+    const lost = { metadata: { name: 'g' }, spec: { region: 'eu', voters: [voter] }, status: { established: true } };
+    const { problems } = summarizeRegions(servers('eu:L'), [], [lost as StoreGroup]);
+    expect(problems).toMatchObject([{ region: 'eu', votersRespond }]);
+  });
+
+  test.each([
     ['eu:L', 'Healthy', 0, 0, 'eu'],
     ['eu:Lvv', 'Healthy', 1, 0, 'eu'],
     ['eu:L us:v', 'Healthy', 0, 0, 'eu us'],

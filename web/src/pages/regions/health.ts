@@ -56,6 +56,10 @@ export interface Fault {
   name: string;
   /** The fault as a sentence. */
   text: string;
+  /** Region of a store group that is not ready. */
+  region?: string;
+  /** True if all voters of that group respond, so that no machine is missing. */
+  votersRespond?: boolean;
 }
 
 export interface RegionsSummary {
@@ -203,9 +207,13 @@ function problemsOf(regions: RegionHealth[], leaderless: Group[]): Fault[] {
 }
 
 /** A regional group can be lost although all servers respond, because its own have been removed. */
-function groupProblems({ metadata: { name }, spec, status }: StoreGroup): Fault[] {
+function groupProblems({ metadata: { name }, spec, status }: StoreGroup, servers: ServerHealth[]): Fault[] {
   if (spec?.class === 'MultiRegion' || !status?.established) return [];
-  if (!status.ready) return [{ kind: 'GroupNotReady', name, text: `Store group ${name} is not ready.` }];
+  if (!status.ready) {
+    const responds = (voter: string) => servers.some((server) => server.name === voter && server.state !== 'Offline');
+    const text = `Store group ${name} is not ready.`;
+    return [{ kind: 'GroupNotReady', name, text, region: spec?.region, votersRespond: spec?.voters?.every(responds) }];
+  }
   if (!status.restoreCommand) return [];
   return [{ kind: 'GroupNeedsRestore', name, text: `Store group ${name} needs a restore.` }];
 }
@@ -227,7 +235,7 @@ export function summarizeRegions(
 
   const quorum = quorumOf(health);
   const leaderless = quorum.held ? GROUPS.filter((_, id) => !leaderNames[id]) : [];
-  const problems = [...problemsOf(health, leaderless), ...storeGroups.flatMap(groupProblems)];
+  const problems = [...problemsOf(health, leaderless), ...storeGroups.flatMap((group) => groupProblems(group, all))];
 
   let state: RegionsSummary['state'] = problems.length > 0 ? 'Degraded' : 'Healthy';
   if (leaderless.length > 0) state = 'No leader';
