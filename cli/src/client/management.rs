@@ -4,9 +4,9 @@ use super::http::{HttpClient, HttpRequest, HttpResponse};
 use super::retry;
 use ::http::Method;
 use bytes::Bytes;
-use hanse_api::json;
-use hanse_api::kinds::KindName;
+use hanse_api::kinds::{self, KindName};
 use hanse_api::tenants::loss::Refusal;
+use hanse_api::{Cause, Status, json};
 use hanse_local::error::{Error, ErrorClass, Result};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
@@ -191,8 +191,10 @@ pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
         404 => Error::not_found(format!("{server}: {message}")),
         409 => Error::new(ErrorClass::Conflict, message),
         400 | 413 | 415 | 422 => {
-            let status = serde_json::from_slice(&reply.body).ok();
-            Error::usage(with_plain_kind(message)).with_refusal(status.as_ref().and_then(Refusal::from_status))
+            let status = serde_json::from_slice::<Status>(&reply.body).ok();
+            let problems = status.as_ref().and_then(request_problems);
+            let message = problems.unwrap_or_else(|| with_plain_kind(message));
+            Error::usage(message).with_refusal(status.as_ref().and_then(Refusal::from_status))
         }
         429 => Error::new(ErrorClass::Unreachable, format!("{server}: {message}")),
         502..=504 => Error::new(
@@ -202,6 +204,28 @@ pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
         .with_hint("try again, or ask an administrator to check `hanse status`"),
         _ => Error::failed(format!("{server}: {message}")),
     }
+}
+
+/// Returns the problems of an invalid request to a subresource. Unlike the kind of an object, the kind of such a
+/// request means nothing to the user of a command.
+fn request_problems(status: &Status) -> Option<String> {
+    let details = status.details.as_ref()?;
+    let is_object = kinds::with(|_| true).iter().any(|known| known.kind == details.kind);
+    if is_object || details.causes.is_empty() {
+        return None;
+    }
+
+    let describe = |cause: &Cause| {
+        let problem = cause.message.strip_prefix("Invalid value: ")?;
+        let subject = if cause.field == "at" {
+            "time"
+        } else {
+            cause.field.as_str()
+        };
+        Some(format!("invalid {subject}: {problem}"))
+    };
+    let problems: Option<Vec<String>> = details.causes.iter().map(describe).collect();
+    Some(problems?.join("; "))
 }
 
 /// Replaces the API's name of a tenant cluster or space at the start of a validation error.
@@ -222,7 +246,6 @@ pub(crate) fn percent_encode(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::{Status, kinds};
 
     fn reply(code: u16, body: &str) -> HttpResponse {
         HttpResponse {
@@ -289,6 +312,23 @@ mod tests {
         let body = r#"{"message": "VirtualClusterInstance.management.loft.sh \"a\" is invalid: b"}"#;
         let error = status_error("https://a", &reply(422, body));
         assert_eq!(error.to_string(), "tenant cluster \"a\" is invalid: b");
+    }
+
+    #[test]
+    fn invalid_request_is_described_without_its_kind() {
+        for (kind, field, expected) in [
+            ("RestoreRequest", "at", "invalid time: why"),
+            ("NamespaceRestore", "namespace", "invalid namespace: why"),
+            (
+                "SpaceInstance",
+                "spec",
+                "space \"a\" is invalid: spec: Invalid value: why",
+            ),
+        ] {
+            let causes = vec![Cause::invalid(field, "Invalid value: why")];
+            let body = serde_json::to_string(&Status::invalid("management.loft.sh", kind, "a", causes)).unwrap();
+            assert_eq!(status_error("https://a", &reply(422, &body)).to_string(), expected);
+        }
     }
 
     #[test]
