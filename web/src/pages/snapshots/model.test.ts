@@ -1,7 +1,15 @@
 import { expect, test } from 'vitest';
 import type { Tenant } from '@/api/resources';
 import { formatBytes } from '@/lib/format';
-import { busyReason, namePrefix, phaseOf, undeletableReason, unusableReason, type Snapshot } from './model';
+import {
+  describeMissingSchedule,
+  busyReason,
+  namePrefix,
+  phaseOf,
+  undeletableReason,
+  unusableReason,
+  type Snapshot,
+} from './model';
 
 const tenant = (phase: string) =>
   ({
@@ -37,4 +45,11 @@ test('a name has the time, and leaves space for a suffix', () => {
 
 test('sizes use binary units', () => {
   expect([0, 1023, 1024, 1.5 * 2 ** 30].map(formatBytes)).toEqual(['0 B', '1023 B', '1.0 KiB', '1.5 GiB']);
+});
+
+test('a new tenant cluster is told when the default schedule begins', () => {
+  const creationTimestamp = '2027-01-01T10:00:00Z';
+  const created = { metadata: { name: 'a', creationTimestamp } };
+  const at = (minutes: number) => describeMissingSchedule(created, Date.parse(creationTimestamp) + minutes * 60_000);
+  expect([at(14), at(15)]).toEqual([expect.stringContaining('is 15 minutes old'), 'None']);
 });

@@ -6,6 +6,16 @@ import { terminatingReason } from '../tenant/tenant';
 export type Snapshot = ObjectOf<'dev.hanse.v1.VirtualClusterSnapshot'>;
 export const SNAPSHOTS = resource<Snapshot>('hanse.dev/v1', 'VirtualClusterSnapshot', 'virtualclustersnapshots');
 
+/** Age from which a tenant cluster follows the default schedule, as in services/snapshots/src/schedules.rs. */
+const DEFAULT_MIN_AGE_MINUTES = 15;
+
+/** Describes a schedule that the status does not have. `now` is in milliseconds since the epoch. */
+export function describeMissingSchedule({ metadata }: Tenant, now: number): string {
+  const isNew = now - Date.parse(metadata.creationTimestamp ?? '') < DEFAULT_MIN_AGE_MINUTES * 60_000;
+  if (!isNew) return 'None';
+  return `None yet. By default, it begins when the tenant cluster is ${DEFAULT_MIN_AGE_MINUTES} minutes old.`;
+}
+
 /** What a restore reads: a snapshot, or the history at an RFC 3339 time. */
 export type Source = { snapshot: string; takenAt?: string } | { at: string };
 

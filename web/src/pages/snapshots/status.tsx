@@ -2,7 +2,7 @@ import { Group, Progress } from '@mantine/core';
 import { CircleDashed } from 'lucide-react';
 import type { Tenant } from '@/api/resources';
 import { ActionButton } from '@/components/actions';
-import { Age } from '@/components/Age';
+import { Age, useNow } from '@/components/Age';
 import { openDialog } from '@/components/dialogHost';
 import { Card, Facts } from '@/components/Page';
 import { Notice } from '@/components/states';
@@ -11,7 +11,7 @@ import { findCondition } from '@/lib/tenant';
 import { DefinitionLink } from '../definition/DefinitionLink';
 import { tenantAction } from '../tenant/tenant';
 import { RestoreDialog } from './dialogs';
-import { isRestoring, sourceOf, unusableReason, type Snapshot } from './model';
+import { describeMissingSchedule, isRestoring, sourceOf, unusableReason, type Snapshot } from './model';
 
 interface NoticeProps {
   tenant: Tenant;
@@ -96,13 +96,14 @@ export function FailureNotice({ tenant, snapshots }: NoticeProps) {
 
 export function Schedule({ tenant }: { tenant: Tenant }) {
   const { schedule, nextTime } = tenant.status?.snapshots ?? {};
+  const now = useNow();
   return (
     <Card>
       <Group justify="space-between">
         <Facts
           inline
           facts={[
-            ['Schedule', schedule ? <code key="schedule">{schedule}</code> : 'None'],
+            ['Schedule', schedule ? <code key="schedule">{schedule}</code> : describeMissingSchedule(tenant, now)],
             ['Next snapshot', <Age key="next" time={nextTime} relative />],
           ]}
         />
