@@ -97,9 +97,10 @@ fn periods(report: &AvailabilityReport) -> Table {
     table
 }
 
-/// Formats a time in its two largest units. Zero is an empty cell.
+/// Formats a time in its two largest units. Zero is an empty cell. Tenths are rounded up, as in the web UI.
 fn length(seconds: f64) -> String {
-    let duration = Duration::try_from_secs_f64(seconds).unwrap_or_default();
+    let tenths = ((seconds * 1000.0).round() / 100.0).ceil();
+    let duration = Duration::try_from_secs_f64(tenths / 10.0).unwrap_or_default();
     match duration.as_secs() {
         _ if duration.is_zero() => String::new(),
         0..HOUR => format_duration(duration),
@@ -112,6 +113,12 @@ fn length(seconds: f64) -> String {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn length_is_rounded_as_in_the_web_ui() {
+        let expected = ["0.1 s", "14.2 s", "14.3 s", "75.3 s", "1 min 40 s"];
+        assert_eq!([0.02, 14.2, 14.21, 75.3, 99.95].map(length), expected);
+    }
 
     #[test]
     fn report_has_the_months_and_every_period_newest_first() {

@@ -6,13 +6,14 @@ const MONTH: Month = { month: '2027-01', outages: 0, downSeconds: 0, asleepSecon
 
 test('a short outage is never rounded away', () => {
   expect([0.02, 14.2, 485, 12_000].map(formatSeconds)).toEqual(['0.1 s', '14.2 s', '8 min 5 s', '3 h 20 min']);
+  expect([14.21, 75.3, 99.95].map(formatSeconds)).toEqual(['14.3 s', '75.3 s', '1 min 40 s']);
   expect(formatPercent({ ...MONTH, percent: 99.999 })).toBe('99.999 %');
 });
 
 test('a month names the time that its percentage leaves out', () => {
   expect([formatPercent(MONTH), describeMonth(MONTH)]).toEqual(['Not measured', 'No outage.']);
   expect(describeMonth({ ...MONTH, outages: 2, downSeconds: 59.5, asleepSeconds: 60, unobservedSeconds: 12 })).toBe(
-    '2 outages, down for 59.5 s. Not counted: 1 min 0 s asleep, 12 s not observed.',
+    '2 outages, down for 59.5 s. Not counted: 60 s asleep, 12 s not observed.',
   );
 });
 

@@ -41,9 +41,10 @@ const BAR_MS = 30 * 86_400_000;
 /** Shortest time that the bar covers. */
 const MIN_BAR_MS = 5 * 60_000;
 
-/** Formats seconds with two units: `14.2 s`, `8 min 5 s`, `3 h 20 min`. */
-export function formatSeconds(seconds: number): string {
-  if (seconds < 60) return `${Math.ceil(seconds * 10) / 10} s`;
+/** Formats seconds with two units: `14.2 s`, `8 min 5 s`, `3 h 20 min`. Tenths are rounded up, as in the CLI. */
+export function formatSeconds(exact: number): string {
+  const seconds = Math.ceil(Math.round(exact * 1000) / 100) / 10;
+  if (seconds < 100) return `${seconds} s`;
 
   const minutes = Math.floor(seconds / 60);
   if (minutes < 60) return `${minutes} min ${Math.floor(seconds % 60)} s`;
