@@ -45,7 +45,7 @@ impl NamespaceCommand<'_> {
                 .note(table(&preview, self.format).render(app.output.err).trim_end());
             show_warnings(app, &preview);
             self.confirm
-                .ask(app, &summary(&preview), "namespace", &preview.namespace)?;
+                .ask(app, &summary(&preview, self.format), "namespace", &preview.namespace)?;
 
             // A snapshot that has completed meanwhile must not replace the one that was shown.
             if self.request.at.is_none() {
@@ -80,7 +80,7 @@ impl NamespaceCommand<'_> {
     fn show(&self, app: &App, result: &NamespaceRestore) -> Result<()> {
         let table = table(result, self.format).or_note("nothing is missing or differs");
         app.output.list(self.format, result, &table)?;
-        app.output.note(&summary(result));
+        app.output.note(&summary(result, self.format));
         show_warnings(app, result);
         Ok(())
     }
@@ -101,7 +101,7 @@ fn table(result: &NamespaceRestore, format: Format) -> Table {
     })
 }
 
-fn summary(result: &NamespaceRestore) -> String {
+fn summary(result: &NamespaceRestore, format: Format) -> String {
     let source = match result.at {
         Some(at) => format!("as of {at}"),
         None => format!("from snapshot {}", result.snapshot),
@@ -111,6 +111,11 @@ fn summary(result: &NamespaceRestore) -> String {
     } else {
         ["created", "overwritten", "failed"]
     };
+    let left_out = if matches!(format, Format::Table) {
+        "left out (-o wide says why)"
+    } else {
+        "left out"
+    };
 
     let mut counts = Vec::new();
     for (outcome, text) in [
@@ -119,7 +124,7 @@ fn summary(result: &NamespaceRestore) -> String {
         (Outcome::Failed, failed),
         (Outcome::Differs, "changed since and kept (--overwrite replaces them)"),
         (Outcome::Unchanged, "unchanged"),
-        (Outcome::LeftOut, "left out (-o wide says why)"),
+        (Outcome::LeftOut, left_out),
     ] {
         let count = result.count(outcome);
         if count > 0 {
@@ -140,5 +145,20 @@ fn require_success(result: &NamespaceRestore) -> Result<()> {
         0 => Ok(()),
         failed => Err(Error::failed(format!("{failed} of the objects cannot be restored"))
             .with_hint("remove the causes in their notes, and repeat the command")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn wide_output_is_not_told_to_be_wide() {
+        let object = json!({ "apiVersion": "v1", "kind": "Pod", "name": "a", "outcome": Outcome::LeftOut });
+        let result: NamespaceRestore = serde_json::from_value(json!({ "objects": [object] })).unwrap();
+
+        assert!(summary(&result, Format::Table).ends_with("1 left out (-o wide says why)"));
+        assert!(summary(&result, Format::Wide).ends_with("1 left out"));
     }
 }
