@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { describeUse, formatLatency, formatNumber, gapsOf, type Minute, type Workload } from './report';
+import { describeUse, formatLatency, formatMinute, formatNumber, gapsOf, type Minute, type Workload } from './report';
 
 test('small figures do not become zero, and a missing latency is not one', () => {
   expect([0, 0.003, 1.256, 1234.5].map(formatNumber)).toEqual(['0', '<0.01', '1.26', '1,235']);
@@ -25,13 +25,18 @@ test('a gateway that is silent, or was restarted within the charts, is named', (
   ];
   expect(gapsOf({ gateways, series: [{ time: '2027-01-01T10:00:00Z' } as Minute] })).toEqual([
     'Server ap-1 does not respond, so its requests are missing.',
-    expect.stringMatching(/^Counting began at \S+ on us-1\.$/),
+    expect.stringMatching(/^Counting began at .+ on us-1\.$/),
   ]);
+});
+
+test('the clock is that of the locale', () => {
+  const time = '2027-01-01T15:30:00Z';
+  expect(formatMinute(time)).toBe(new Date(time).toLocaleTimeString(undefined, { timeStyle: 'short' }));
 });
 
 test('gateways that started together share one sentence', () => {
   const gateways = ['eu-1', 'us-1'].map((name) => ({ name, countingSince: '2027-01-01T10:30:00Z' }));
   expect(gapsOf({ gateways, series: [{ time: '2027-01-01T10:00:00Z' } as Minute] })).toEqual([
-    expect.stringMatching(/^Counting began at \S+ on all servers\.$/),
+    expect.stringMatching(/^Counting began at .+ on all servers\.$/),
   ]);
 });

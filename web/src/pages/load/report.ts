@@ -74,9 +74,9 @@ export interface Report {
   workloads?: { total?: Workload; items?: Workload[]; note?: string };
 }
 
-const CLOCK = new Intl.DateTimeFormat(undefined, { hour: '2-digit', minute: '2-digit', hourCycle: 'h23' });
+const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: 'short' });
 
-/** Formats the hour and minute of a timestamp, in the browser's time zone. */
+/** Formats the hour and minute of a timestamp, in the browser's locale and time zone. */
 export function formatMinute(time: string): string {
   return CLOCK.format(new Date(time));
 }
