@@ -68,7 +68,7 @@ export interface components {
             /** @description Unique ID of the object. It is never reused, even for the same name. */
             uid?: string;
         };
-        /** @description A Helm chart or manifests, with typed parameters and optional versions. Every user may read apps, and install them with an AppInstance. */
+        /** @description A Helm chart, manifests or a script, with typed parameters and optional versions. Every user may read apps, and install them with an AppInstance. */
         "sh.loft.management.v1.App": {
             /** @description Group and version of this object. */
             apiVersion?: string;
@@ -93,12 +93,26 @@ export interface components {
                 }[];
                 /** @description A field of vCluster Platform that is rejected: an app cannot be limited to clusters, so every user could install it anywhere; remove the field. */
                 clusters?: unknown[];
-                /** @description The chart or the manifests. */
+                /** @description The chart, the manifests or the script. */
                 config?: {
                     /** @description A field of vCluster Platform that is not needed: releases have no annotations. */
                     annotations?: Record<string, unknown>;
-                    /** @description A field of vCluster Platform that has no effect: scripts are not run; put the script into a Job in config.manifests. */
-                    bash?: Record<string, unknown>;
+                    /** @description A script that runs as a Job in the destination. */
+                    bash?: {
+                        /**
+                         * @description ClusterRole of the script while it runs. The default is `cluster-admin` in a tenant cluster, and otherwise
+                         *     `admin` in the release's namespace. The owner of the instance must be allowed to grant it.
+                         */
+                        clusterRole?: string;
+                        /** @description Container image. Without `bash`, its `sh` runs the script. The default has Bash, kubectl and helm. */
+                        image?: string;
+                        /** @description Security context of the pod. */
+                        podSecurityContext?: Record<string, unknown>;
+                        /** @description Text of the script. It is rendered as the template of a Helm chart. */
+                        script?: string;
+                        /** @description Security context of the container. */
+                        securityContext?: Record<string, unknown>;
+                    };
                     /** @description A chart in a repository or an OCI registry. */
                     chart?: {
                         /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
@@ -209,12 +223,26 @@ export interface components {
                 timeout?: string;
                 /** @description Versions of the app. If there are any, instances use one of them. */
                 versions?: {
-                    /** @description The chart or the manifests. */
+                    /** @description The chart, the manifests or the script. */
                     config?: {
                         /** @description A field of vCluster Platform that is not needed: releases have no annotations. */
                         annotations?: Record<string, unknown>;
-                        /** @description A field of vCluster Platform that has no effect: scripts are not run; put the script into a Job in config.manifests. */
-                        bash?: Record<string, unknown>;
+                        /** @description A script that runs as a Job in the destination. */
+                        bash?: {
+                            /**
+                             * @description ClusterRole of the script while it runs. The default is `cluster-admin` in a tenant cluster, and otherwise
+                             *     `admin` in the release's namespace. The owner of the instance must be allowed to grant it.
+                             */
+                            clusterRole?: string;
+                            /** @description Container image. Without `bash`, its `sh` runs the script. The default has Bash, kubectl and helm. */
+                            image?: string;
+                            /** @description Security context of the pod. */
+                            podSecurityContext?: Record<string, unknown>;
+                            /** @description Text of the script. It is rendered as the template of a Helm chart. */
+                            script?: string;
+                            /** @description Security context of the container. */
+                            securityContext?: Record<string, unknown>;
+                        };
                         /** @description A chart in a repository or an OCI registry. */
                         chart?: {
                             /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
@@ -352,7 +380,7 @@ export interface components {
                         name?: string;
                         /** @description Namespace of the release, which is created if it is missing. It must be empty for a space. */
                         namespace?: string;
-                        /** @description Empty or `vCluster`. Apps cannot be installed in a tenant cluster's namespace on its host. */
+                        /** @description Empty or `vCluster`. Only the entries of a template's `spaceTemplate` have `host`. */
                         target?: string;
                     };
                     /** @description A space in the instance's project. */
@@ -361,7 +389,7 @@ export interface components {
                         name?: string;
                         /** @description Namespace of the release, which is created if it is missing. It must be empty for a space. */
                         namespace?: string;
-                        /** @description Empty or `vCluster`. Apps cannot be installed in a tenant cluster's namespace on its host. */
+                        /** @description Empty or `vCluster`. Only the entries of a template's `spaceTemplate` have `host`. */
                         target?: string;
                     };
                     /** @description A tenant cluster in the instance's project. */
@@ -370,7 +398,7 @@ export interface components {
                         name?: string;
                         /** @description Namespace of the release, which is created if it is missing. It must be empty for a space. */
                         namespace?: string;
-                        /** @description Empty or `vCluster`. Apps cannot be installed in a tenant cluster's namespace on its host. */
+                        /** @description Empty or `vCluster`. Only the entries of a template's `spaceTemplate` have `host`. */
                         target?: string;
                     };
                 };
@@ -389,12 +417,26 @@ export interface components {
                 releaseName?: string;
                 /** @description A definition that is not in the catalog. */
                 template?: {
-                    /** @description The chart or the manifests. */
+                    /** @description The chart, the manifests or the script. */
                     config?: {
                         /** @description A field of vCluster Platform that is not needed: releases have no annotations. */
                         annotations?: Record<string, unknown>;
-                        /** @description A field of vCluster Platform that has no effect: scripts are not run; put the script into a Job in config.manifests. */
-                        bash?: Record<string, unknown>;
+                        /** @description A script that runs as a Job in the destination. */
+                        bash?: {
+                            /**
+                             * @description ClusterRole of the script while it runs. The default is `cluster-admin` in a tenant cluster, and otherwise
+                             *     `admin` in the release's namespace. The owner of the instance must be allowed to grant it.
+                             */
+                            clusterRole?: string;
+                            /** @description Container image. Without `bash`, its `sh` runs the script. The default has Bash, kubectl and helm. */
+                            image?: string;
+                            /** @description Security context of the pod. */
+                            podSecurityContext?: Record<string, unknown>;
+                            /** @description Text of the script. It is rendered as the template of a Helm chart. */
+                            script?: string;
+                            /** @description Security context of the container. */
+                            securityContext?: Record<string, unknown>;
+                        };
                         /** @description A chart in a repository or an OCI registry. */
                         chart?: {
                             /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
@@ -583,6 +625,8 @@ export interface components {
                 requestedDeployment?: number;
                 /** @description Result of the last attempt with the current inputs. */
                 result?: {
+                    /** @description The last 4 KiB of the output, if the app is a script. */
+                    log?: string;
                     /** @description Human-readable explanation of the failure. On success, it names the objects that were kept. */
                     message?: string;
                     /** @description Machine-readable reason of the failure. Empty on success. */
@@ -803,7 +847,7 @@ export interface components {
             /** @description Observed state. */
             status?: Record<string, unknown>;
         };
-        /** @description A role with Kubernetes RBAC rules, which can be granted to users and teams or, with the label `loft.sh/project-role=true`, to project members. Without `management`, it is a ClusterRole in the tenant clusters whose access rules name it. Users cannot define a role with more permissions than they have. */
+        /** @description A role with Kubernetes RBAC rules, which can be granted to users and teams or, with the label `loft.sh/project-role=true`, to project members. Without `management`, it is a ClusterRole in the tenant clusters whose access rules name it, and in the connected clusters that it names. Users cannot define a role with more permissions than they have. */
         "sh.loft.management.v1.ClusterRoleTemplate": {
             /** @description Group and version of this object. */
             apiVersion?: string;
@@ -869,8 +913,11 @@ export interface components {
                         verbs?: string[];
                     }[];
                 };
-                /** @description A field of vCluster Platform that has no effect: the role is not created in connected clusters; create the ClusterRole there. */
-                clusters?: unknown[];
+                /**
+                 * @description Connected clusters in which the role is created as a ClusterRole, without a binding. `*` matches all clusters.
+                 *     It has no effect on a role of the management API.
+                 */
+                clusters?: string[];
                 /** @description Human-readable description. */
                 description?: string;
                 /** @description Human-readable name. */
@@ -2321,14 +2368,60 @@ export interface components {
                 argoCD?: {
                     /** @description Connected cluster in which Argo CD runs. Set either this or `virtualClusterInstance`. */
                     cluster?: string;
-                    /** @description If false, all keys are revoked and the cluster Secrets are removed. */
+                    /** @description If false, all keys are revoked, and the cluster Secrets, the login and the AppProject are removed. */
                     enabled?: boolean;
                     /** @description Namespace in which Argo CD runs. The default is `argocd`. */
                     namespace?: string;
-                    /** @description A field of vCluster Platform that has no effect: no AppProject is created; create one in Argo CD. */
-                    project?: Record<string, unknown>;
-                    /** @description A field of vCluster Platform that has no effect: Argo CD is not configured for login; create an OIDCClient for it. */
-                    sso?: Record<string, unknown>;
+                    /** @description An AppProject that can deploy only to the project's tenant clusters. */
+                    project?: {
+                        /** @description If true, Hanse keeps the AppProject. */
+                        enabled?: boolean;
+                        /** @description Its description, labels and annotations. */
+                        metadata?: {
+                            /** @description Human-readable description. */
+                            description?: string;
+                            /** @description Additional annotations. */
+                            extraAnnotations?: {
+                                [key: string]: string;
+                            };
+                            /** @description Additional labels. */
+                            extraLabels?: {
+                                [key: string]: string;
+                            };
+                        };
+                        /** @description Its roles. By default, with `sso`, the project's administrators manage its Applications and members see them. */
+                        roles?: {
+                            /** @description Human-readable description. */
+                            description?: string;
+                            /** @description Groups that have the role. That of a team is `loft:team:NAME`. */
+                            groups?: string[];
+                            /** @description Name of the role. */
+                            name?: string;
+                            /** @description What the role may do with Applications. */
+                            rules?: {
+                                /** @description `get`, `create`, `update`, `delete`, `sync`, `override`, or `*` for all. */
+                                action?: string;
+                                /** @description Name of an Application of the AppProject, which may contain `*`. The default is all. */
+                                application?: string;
+                                /** @description True to allow the action. Otherwise it is denied. */
+                                permission?: boolean;
+                            }[];
+                        }[];
+                        /** @description Repositories that its Applications may use. The default is all. */
+                        sourceRepos?: string[];
+                    };
+                    /** @description Login to Argo CD through Hanse. Enabling it also requires `create` on `oidcclients`. */
+                    sso?: {
+                        /**
+                         * @description At most 4 roles of Argo CD that all members of the project get. Without an AppProject, the default is
+                         *     `role:readonly`.
+                         */
+                        assignedRoles?: string[];
+                        /** @description If true, Hanse keeps an OIDCClient for Argo CD, and configures Argo CD to use it. */
+                        enabled?: boolean;
+                        /** @description HTTPS address of Argo CD, such as `https://argocd.example.com`. */
+                        host?: string;
+                    };
                     /** @description Tenant cluster of this project in which Argo CD runs. */
                     virtualClusterInstance?: string;
                 };
@@ -2373,8 +2466,13 @@ export interface components {
                     /** @description Name of the user or team, or `*` for all users. */
                     name?: string;
                 }[];
-                /** @description A field of vCluster Platform that has no effect: host namespaces get their default names. */
-                namespacePattern?: Record<string, unknown>;
+                /** @description Names of the host namespaces of new tenant clusters and spaces. The project's administrators cannot change it. */
+                namespacePattern?: {
+                    /** @description Pattern for spaces. */
+                    space?: string;
+                    /** @description Pattern for tenant clusters. Only the `helm` runtime creates that namespace. */
+                    virtualCluster?: string;
+                };
                 /** @description A field of vCluster Platform that is not needed: a project's namespace exists only in the management API. */
                 namespaceTemplate?: Record<string, unknown>;
                 /**
@@ -2418,8 +2516,33 @@ export interface components {
                     /** @description Regions that may have the project's stores, snapshots, backups and control planes. Empty means all regions. */
                     regions?: string[];
                 };
-                /** @description A field of vCluster Platform that has no effect: secrets are not read from Vault; write them as project secrets. */
-                vault?: Record<string, unknown>;
+                /** @description The Vault from which the project's secrets can take their values. The project's administrators cannot change it. */
+                vault?: {
+                    /** @description URL of Vault without a path, such as `https://vault.example.com:8200`. */
+                    address?: string;
+                    /** @description How the servers authenticate. */
+                    auth?: {
+                        /** @description A field of vCluster Platform that is rejected: every member could read it; put it into a Secret, and name that in spec.vault.auth.tokenSecretRef. */
+                        token?: string;
+                        /** @description Where the token is stored. */
+                        tokenSecretRef?: {
+                            /** @description Key of the value. The default is `token`. */
+                            key?: string;
+                            /** @description Name of the Secret. */
+                            name?: string;
+                        };
+                    };
+                    /** @description CA certificates of Vault, in PEM. The default is the servers' system trust store. */
+                    caCertificates?: string;
+                    /** @description If false, Vault is not read, and the secrets keep their values. */
+                    enabled?: boolean;
+                    /** @description Namespace of Vault Enterprise. */
+                    namespace?: string;
+                    /** @description A field of vCluster Platform that has no effect: certificates are always verified; put a private CA into spec.vault.caCertificates. */
+                    skipTLSVerify?: boolean;
+                    /** @description Time between two reads of a secret, from `10s` to `1h`. The default is `1m`. */
+                    syncInterval?: string;
+                };
             };
             /** @description Observed state of a project. */
             status?: {
@@ -2603,7 +2726,7 @@ export interface components {
                     /** @description Name of a user. */
                     user?: string;
                 };
-                /** @description Only for a SharedSecret: the projects whose spaces may receive it. An empty list allows none. */
+                /** @description Only for a SharedSecret: the projects whose spaces and secrets may receive it. An empty list allows none. */
                 projects?: {
                     /** @description Name of an existing project. */
                     name?: string;
@@ -2613,6 +2736,27 @@ export interface components {
             };
             /** @description What the server records about a project's secret. */
             status?: {
+                /** @description If the secret follows a source, `Synced` says whether its values are current. */
+                conditions?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which `status` last changed.
+                     */
+                    lastTransitionTime?: string;
+                    /** @description Human-readable explanation. */
+                    message?: string;
+                    /**
+                     * Format: int64
+                     * @description Generation of `spec` that the condition was computed for.
+                     */
+                    observedGeneration?: number;
+                    /** @description Machine-readable reason, in CamelCase. */
+                    reason?: string;
+                    /** @description `True`, `False` or `Unknown`. */
+                    status?: string;
+                    /** @description Type of the condition, in CamelCase. */
+                    type: string;
+                }[];
                 /** @description The user or team that made each share. */
                 grantors?: {
                     /** @description User or team that made it. */
@@ -2667,7 +2811,7 @@ export interface components {
                     /** @description Name of a user. */
                     user?: string;
                 };
-                /** @description Only for a SharedSecret: the projects whose spaces may receive it. An empty list allows none. */
+                /** @description Only for a SharedSecret: the projects whose spaces and secrets may receive it. An empty list allows none. */
                 projects?: {
                     /** @description Name of an existing project. */
                     name?: string;
@@ -2701,11 +2845,25 @@ export interface components {
                     /** @description Allowed verbs. */
                     verbs?: string[];
                 }[];
+                /** @description Takes over the existing namespace in `clusterRef`, instead of creating one. It needs `update` on the cluster. */
+                adoption?: {
+                    /** @description Version of the vCluster chart at the time of the adoption. Empty for a namespace without a vCluster. */
+                    chartVersion?: string;
+                    /**
+                     * @description What a deletion does with the namespace. It can only change from `Release` to `Delete`.
+                     * @enum {string}
+                     */
+                    deletionPolicy?: "Release" | "Delete";
+                    /** @description Kubernetes version of that vCluster at the time of the adoption, such as `1.34.2`. */
+                    kubernetesVersion?: string;
+                    /** @description UID of the namespace. A later namespace of the same name has another. */
+                    namespaceUID?: string;
+                };
                 /** @description Host of the space. Placement fills in empty fields. */
                 clusterRef?: {
                     /** @description Name of the connected cluster. */
                     cluster?: string;
-                    /** @description Host namespace. */
+                    /** @description Host namespace. Only a user who may update the connected cluster can choose it. It must not exist yet. */
                     namespace?: string;
                 };
                 /** @description Human-readable description. */
@@ -2909,6 +3067,34 @@ export interface components {
                     /** @description Type of the condition, in CamelCase. */
                     type: string;
                 }[];
+                /** @description Automatic deletion, and earlier deletions. */
+                deletion?: {
+                    /** @description True if it is being deleted for inactivity. */
+                    automatic?: boolean;
+                    /** @description Present while a space is kept asleep before its deletion for inactivity. */
+                    gracePeriod?: {
+                        /**
+                         * @description Uptime of the installation, in seconds, that must also be reached. A clock that jumps ahead therefore deletes
+                         *     nothing.
+                         */
+                        expiresUptimeSeconds?: number;
+                        /**
+                         * Format: date-time
+                         * @description Time at which it began.
+                         */
+                        since?: string;
+                    };
+                    /**
+                     * Format: date-time
+                     * @description Time at which unfinished Jobs or pods last made its inactivity limit start again.
+                     */
+                    postponedAt?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time at which it is deleted for inactivity, unless it is used before. It is set with the final warning.
+                     */
+                    scheduledAt?: string;
+                };
                 /** @description Inputs for which the template could not be rendered. The condition `TemplateResolved` gives the reason. */
                 failedRender?: {
                     /** @description Digest of its owner, its host and the host's annotations. */
@@ -2984,6 +3170,8 @@ export interface components {
                     lastActivityInfo?: {
                         /** @description API group of the resource. */
                         apiGroup?: string;
+                        /** @description True for a request through an Ingress or an HTTPRoute. The other fields are then empty. */
+                        http?: boolean;
                         /** @description Resource, or the path of a request that is not for a resource. */
                         resource?: string;
                         /** @description User who sent the request. */
@@ -2999,7 +3187,7 @@ export interface components {
                          * @description Cause of the wake.
                          * @enum {string}
                          */
-                        cause?: "Request" | "Manual" | "Schedule";
+                        cause?: "Request" | "Manual" | "Schedule" | "Http";
                         /**
                          * Format: date-time
                          * @description Time of the wake.
@@ -3093,6 +3281,8 @@ export interface components {
                         lastActivityInfo?: {
                             /** @description API group of the resource. */
                             apiGroup?: string;
+                            /** @description True for a request through an Ingress or an HTTPRoute. The other fields are then empty. */
+                            http?: boolean;
                             /** @description Resource, or the path of a request that is not for a resource. */
                             resource?: string;
                             /** @description User who sent the request. */
@@ -3797,13 +3987,27 @@ export interface components {
                     /** @description Allowed verbs. */
                     verbs?: string[];
                 }[];
+                /** @description Takes over the existing namespace in `clusterRef`, instead of creating one. It needs `update` on the cluster. */
+                adoption?: {
+                    /** @description Version of the vCluster chart at the time of the adoption. Empty for a namespace without a vCluster. */
+                    chartVersion?: string;
+                    /**
+                     * @description What a deletion does with the namespace. It can only change from `Release` to `Delete`.
+                     * @enum {string}
+                     */
+                    deletionPolicy?: "Release" | "Delete";
+                    /** @description Kubernetes version of that vCluster at the time of the adoption, such as `1.34.2`. */
+                    kubernetesVersion?: string;
+                    /** @description UID of the namespace. A later namespace of the same name has another. */
+                    namespaceUID?: string;
+                };
                 /** @description Exact version of the vCluster chart, under the `helm` runtime. It must agree with a version in the definition. */
                 chartVersion?: string;
                 /** @description Host of the tenant cluster. Placement fills in empty fields. */
                 clusterRef?: {
                     /** @description Name of the connected cluster. */
                     cluster?: string;
-                    /** @description Host namespace. */
+                    /** @description Host namespace. Only a user who may update the connected cluster can choose it. It must not exist yet. */
                     namespace?: string;
                     /** @description Name in the host namespace, as shown by the `vcluster` CLI. */
                     virtualCluster?: string;
@@ -3894,8 +4098,14 @@ export interface components {
                             users?: string[];
                         }[];
                     };
-                    /** @description Access through an ingress. It has no effect. */
-                    accessPoint?: Record<string, unknown>;
+                    /** @description Access to the tenant cluster at a host name of its own. */
+                    accessPoint?: {
+                        /** @description The host name. The gateway serves it, so no Ingress is created. */
+                        ingress?: {
+                            /** @description If true, it has a host name, as with `controlPlane.hostName.enabled` in `vcluster.yaml`. */
+                            enabled?: boolean;
+                        };
+                    };
                     /** @description Apps from the catalog that are installed inside the tenant cluster. */
                     apps?: {
                         /** @description Release names of other charts and apps of the definition. A deployment waits until they are ready. */
@@ -4072,8 +4282,90 @@ export interface components {
                     objects?: string;
                     /** @description Licensed features. It has no effect. */
                     pro?: Record<string, unknown>;
-                    /** @description The host namespace. It has no effect. */
-                    spaceTemplate?: Record<string, unknown>;
+                    /** @description Content of the host namespace, under the `helm` runtime. Only a template may set it. */
+                    spaceTemplate?: {
+                        /** @description Apps from the catalog that are installed in the namespace. */
+                        apps?: {
+                            /** @description Release names of other charts and apps of the definition. A deployment waits until they are ready. */
+                            dependsOn?: string[];
+                            /** @description Bookkeeping of vCluster Platform, which exported definitions contain. */
+                            hash?: string;
+                            /** @description Name of the app. */
+                            name?: string;
+                            /** @description Namespace of the release. */
+                            namespace?: string;
+                            /** @description Values of the app's parameters, as YAML. */
+                            parameters?: string;
+                            /** @description Name of the release. The default is the name of the app. */
+                            releaseName?: string;
+                            /** @description Version of the app, or a pattern such as `1.x.x`. */
+                            version?: string;
+                        }[];
+                        /** @description Helm charts that are installed in the namespace. */
+                        charts?: {
+                            /** @description Release names of other charts and apps of the definition. A deployment waits until they are ready. */
+                            dependsOn?: string[];
+                            /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                            insecureSkipTlsVerify?: boolean;
+                            /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
+                            name?: string;
+                            /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                            password?: string;
+                            /** @description Secret that holds the password. */
+                            passwordRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description Name of the release. The default is the name of the chart. */
+                            releaseName?: string;
+                            /** @description Namespace of the release. */
+                            releaseNamespace?: string;
+                            /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                            repoURL?: string;
+                            /** @description Time limit of a deployment, such as `5m`. */
+                            timeout?: string;
+                            /** @description User name for the repository. */
+                            username?: string;
+                            /** @description Secret that holds the user name. */
+                            usernameRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description Helm values, as YAML. */
+                            values?: string;
+                            /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
+                            version?: string;
+                            /** @description If true, a deployment waits until the workloads are ready. */
+                            wait?: boolean;
+                        }[];
+                        /** @description Labels and annotations of the namespace, up to 1 KiB. */
+                        metadata?: {
+                            /** @description Annotations. */
+                            annotations?: {
+                                [key: string]: string;
+                            };
+                            /** @description Labels. */
+                            labels?: {
+                                [key: string]: string;
+                            };
+                        };
+                        /** @description Manifests that are applied in the namespace, as YAML. */
+                        objects?: string;
+                    };
                 };
                 /** @description Template that the tenant cluster is created from. It excludes `template`. */
                 templateRef?: {
@@ -4175,6 +4467,19 @@ export interface components {
                 deletion?: {
                     /** @description True if it is being deleted for inactivity. */
                     automatic?: boolean;
+                    /** @description Present while a space is kept asleep before its deletion for inactivity. */
+                    gracePeriod?: {
+                        /**
+                         * @description Uptime of the installation, in seconds, that must also be reached. A clock that jumps ahead therefore deletes
+                         *     nothing.
+                         */
+                        expiresUptimeSeconds?: number;
+                        /**
+                         * Format: date-time
+                         * @description Time at which it began.
+                         */
+                        since?: string;
+                    };
                     /**
                      * Format: date-time
                      * @description Time at which unfinished Jobs or pods last made its inactivity limit start again.
@@ -4195,7 +4500,7 @@ export interface components {
                 };
                 /** @description Hash of the deployed configuration. */
                 deployHash?: string;
-                /** @description URL of its host name, which also accepts client certificates. Empty unless `controlPlane.hostName` is enabled. */
+                /** @description URL of its host name, which also accepts client certificates. Empty unless the host name is enabled. */
                 directURL?: string;
                 /** @description Encryption of its Secrets. Absent if Hanse does not encrypt them. */
                 encryption?: {
@@ -4599,6 +4904,8 @@ export interface components {
                     lastActivityInfo?: {
                         /** @description API group of the resource. */
                         apiGroup?: string;
+                        /** @description True for a request through an Ingress or an HTTPRoute. The other fields are then empty. */
+                        http?: boolean;
                         /** @description Resource, or the path of a request that is not for a resource. */
                         resource?: string;
                         /** @description User who sent the request. */
@@ -4614,7 +4921,7 @@ export interface components {
                          * @description Cause of the wake.
                          * @enum {string}
                          */
-                        cause?: "Request" | "Manual" | "Schedule";
+                        cause?: "Request" | "Manual" | "Schedule" | "Http";
                         /**
                          * Format: date-time
                          * @description Time of the wake.
@@ -4708,6 +5015,8 @@ export interface components {
                         lastActivityInfo?: {
                             /** @description API group of the resource. */
                             apiGroup?: string;
+                            /** @description True for a request through an Ingress or an HTTPRoute. The other fields are then empty. */
+                            http?: boolean;
                             /** @description Resource, or the path of a request that is not for a resource. */
                             resource?: string;
                             /** @description User who sent the request. */
@@ -4895,8 +5204,14 @@ export interface components {
                             users?: string[];
                         }[];
                     };
-                    /** @description Access through an ingress. It has no effect. */
-                    accessPoint?: Record<string, unknown>;
+                    /** @description Access to the tenant cluster at a host name of its own. */
+                    accessPoint?: {
+                        /** @description The host name. The gateway serves it, so no Ingress is created. */
+                        ingress?: {
+                            /** @description If true, it has a host name, as with `controlPlane.hostName.enabled` in `vcluster.yaml`. */
+                            enabled?: boolean;
+                        };
+                    };
                     /** @description Apps from the catalog that are installed inside the tenant cluster. */
                     apps?: {
                         /** @description Release names of other charts and apps of the definition. A deployment waits until they are ready. */
@@ -5073,8 +5388,90 @@ export interface components {
                     objects?: string;
                     /** @description Licensed features. It has no effect. */
                     pro?: Record<string, unknown>;
-                    /** @description The host namespace. It has no effect. */
-                    spaceTemplate?: Record<string, unknown>;
+                    /** @description Content of the host namespace, under the `helm` runtime. Only a template may set it. */
+                    spaceTemplate?: {
+                        /** @description Apps from the catalog that are installed in the namespace. */
+                        apps?: {
+                            /** @description Release names of other charts and apps of the definition. A deployment waits until they are ready. */
+                            dependsOn?: string[];
+                            /** @description Bookkeeping of vCluster Platform, which exported definitions contain. */
+                            hash?: string;
+                            /** @description Name of the app. */
+                            name?: string;
+                            /** @description Namespace of the release. */
+                            namespace?: string;
+                            /** @description Values of the app's parameters, as YAML. */
+                            parameters?: string;
+                            /** @description Name of the release. The default is the name of the app. */
+                            releaseName?: string;
+                            /** @description Version of the app, or a pattern such as `1.x.x`. */
+                            version?: string;
+                        }[];
+                        /** @description Helm charts that are installed in the namespace. */
+                        charts?: {
+                            /** @description Release names of other charts and apps of the definition. A deployment waits until they are ready. */
+                            dependsOn?: string[];
+                            /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                            insecureSkipTlsVerify?: boolean;
+                            /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
+                            name?: string;
+                            /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                            password?: string;
+                            /** @description Secret that holds the password. */
+                            passwordRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description Name of the release. The default is the name of the chart. */
+                            releaseName?: string;
+                            /** @description Namespace of the release. */
+                            releaseNamespace?: string;
+                            /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                            repoURL?: string;
+                            /** @description Time limit of a deployment, such as `5m`. */
+                            timeout?: string;
+                            /** @description User name for the repository. */
+                            username?: string;
+                            /** @description Secret that holds the user name. */
+                            usernameRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description Helm values, as YAML. */
+                            values?: string;
+                            /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
+                            version?: string;
+                            /** @description If true, a deployment waits until the workloads are ready. */
+                            wait?: boolean;
+                        }[];
+                        /** @description Labels and annotations of the namespace, up to 1 KiB. */
+                        metadata?: {
+                            /** @description Annotations. */
+                            annotations?: {
+                                [key: string]: string;
+                            };
+                            /** @description Labels. */
+                            labels?: {
+                                [key: string]: string;
+                            };
+                        };
+                        /** @description Manifests that are applied in the namespace, as YAML. */
+                        objects?: string;
+                    };
                 };
                 /** @description Objects applied inside the tenant cluster. */
                 virtualClusterObjects?: Record<string, unknown>;
@@ -5160,7 +5557,7 @@ export interface components {
                     /** @description While this is true, no batch starts. */
                     paused?: boolean;
                 };
-                /** @description A field of vCluster Platform that has no effect: a SpaceTemplate is not applied to the host namespace. */
+                /** @description A field of vCluster Platform that has no effect: a SpaceTemplate is not applied to the host namespace; copy its content to template.spaceTemplate. */
                 spaceTemplateRef?: Record<string, unknown>;
                 /** @description Definition of an unversioned template. */
                 template?: {
@@ -5178,8 +5575,14 @@ export interface components {
                             users?: string[];
                         }[];
                     };
-                    /** @description Access through an ingress. It has no effect. */
-                    accessPoint?: Record<string, unknown>;
+                    /** @description Access to the tenant cluster at a host name of its own. */
+                    accessPoint?: {
+                        /** @description The host name. The gateway serves it, so no Ingress is created. */
+                        ingress?: {
+                            /** @description If true, it has a host name, as with `controlPlane.hostName.enabled` in `vcluster.yaml`. */
+                            enabled?: boolean;
+                        };
+                    };
                     /** @description Apps from the catalog that are installed inside the tenant cluster. */
                     apps?: {
                         /** @description Release names of other charts and apps of the definition. A deployment waits until they are ready. */
@@ -5356,8 +5759,90 @@ export interface components {
                     objects?: string;
                     /** @description Licensed features. It has no effect. */
                     pro?: Record<string, unknown>;
-                    /** @description The host namespace. It has no effect. */
-                    spaceTemplate?: Record<string, unknown>;
+                    /** @description Content of the host namespace, under the `helm` runtime. Only a template may set it. */
+                    spaceTemplate?: {
+                        /** @description Apps from the catalog that are installed in the namespace. */
+                        apps?: {
+                            /** @description Release names of other charts and apps of the definition. A deployment waits until they are ready. */
+                            dependsOn?: string[];
+                            /** @description Bookkeeping of vCluster Platform, which exported definitions contain. */
+                            hash?: string;
+                            /** @description Name of the app. */
+                            name?: string;
+                            /** @description Namespace of the release. */
+                            namespace?: string;
+                            /** @description Values of the app's parameters, as YAML. */
+                            parameters?: string;
+                            /** @description Name of the release. The default is the name of the app. */
+                            releaseName?: string;
+                            /** @description Version of the app, or a pattern such as `1.x.x`. */
+                            version?: string;
+                        }[];
+                        /** @description Helm charts that are installed in the namespace. */
+                        charts?: {
+                            /** @description Release names of other charts and apps of the definition. A deployment waits until they are ready. */
+                            dependsOn?: string[];
+                            /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                            insecureSkipTlsVerify?: boolean;
+                            /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
+                            name?: string;
+                            /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                            password?: string;
+                            /** @description Secret that holds the password. */
+                            passwordRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description Name of the release. The default is the name of the chart. */
+                            releaseName?: string;
+                            /** @description Namespace of the release. */
+                            releaseNamespace?: string;
+                            /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                            repoURL?: string;
+                            /** @description Time limit of a deployment, such as `5m`. */
+                            timeout?: string;
+                            /** @description User name for the repository. */
+                            username?: string;
+                            /** @description Secret that holds the user name. */
+                            usernameRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description Helm values, as YAML. */
+                            values?: string;
+                            /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
+                            version?: string;
+                            /** @description If true, a deployment waits until the workloads are ready. */
+                            wait?: boolean;
+                        }[];
+                        /** @description Labels and annotations of the namespace, up to 1 KiB. */
+                        metadata?: {
+                            /** @description Annotations. */
+                            annotations?: {
+                                [key: string]: string;
+                            };
+                            /** @description Labels. */
+                            labels?: {
+                                [key: string]: string;
+                            };
+                        };
+                        /** @description Manifests that are applied in the namespace, as YAML. */
+                        objects?: string;
+                    };
                 };
                 /** @description Versions of the template. If there are any, tenant clusters use one of them. */
                 versions?: {
@@ -5412,8 +5897,14 @@ export interface components {
                                 users?: string[];
                             }[];
                         };
-                        /** @description Access through an ingress. It has no effect. */
-                        accessPoint?: Record<string, unknown>;
+                        /** @description Access to the tenant cluster at a host name of its own. */
+                        accessPoint?: {
+                            /** @description The host name. The gateway serves it, so no Ingress is created. */
+                            ingress?: {
+                                /** @description If true, it has a host name, as with `controlPlane.hostName.enabled` in `vcluster.yaml`. */
+                                enabled?: boolean;
+                            };
+                        };
                         /** @description Apps from the catalog that are installed inside the tenant cluster. */
                         apps?: {
                             /** @description Release names of other charts and apps of the definition. A deployment waits until they are ready. */
@@ -5590,8 +6081,90 @@ export interface components {
                         objects?: string;
                         /** @description Licensed features. It has no effect. */
                         pro?: Record<string, unknown>;
-                        /** @description The host namespace. It has no effect. */
-                        spaceTemplate?: Record<string, unknown>;
+                        /** @description Content of the host namespace, under the `helm` runtime. Only a template may set it. */
+                        spaceTemplate?: {
+                            /** @description Apps from the catalog that are installed in the namespace. */
+                            apps?: {
+                                /** @description Release names of other charts and apps of the definition. A deployment waits until they are ready. */
+                                dependsOn?: string[];
+                                /** @description Bookkeeping of vCluster Platform, which exported definitions contain. */
+                                hash?: string;
+                                /** @description Name of the app. */
+                                name?: string;
+                                /** @description Namespace of the release. */
+                                namespace?: string;
+                                /** @description Values of the app's parameters, as YAML. */
+                                parameters?: string;
+                                /** @description Name of the release. The default is the name of the app. */
+                                releaseName?: string;
+                                /** @description Version of the app, or a pattern such as `1.x.x`. */
+                                version?: string;
+                            }[];
+                            /** @description Helm charts that are installed in the namespace. */
+                            charts?: {
+                                /** @description Release names of other charts and apps of the definition. A deployment waits until they are ready. */
+                                dependsOn?: string[];
+                                /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                                insecureSkipTlsVerify?: boolean;
+                                /** @description Name of the chart, or its `oci://` URL if `repoURL` is empty. */
+                                name?: string;
+                                /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                                password?: string;
+                                /** @description Secret that holds the password. */
+                                passwordRef?: {
+                                    /** @description The project secret that holds it. */
+                                    projectSecretRef?: {
+                                        /** @description Key of the value. It can be empty if the secret has only one. */
+                                        key?: string;
+                                        /** @description Name of the secret. */
+                                        name?: string;
+                                        /** @description Name of the project. */
+                                        project?: string;
+                                    };
+                                };
+                                /** @description Name of the release. The default is the name of the chart. */
+                                releaseName?: string;
+                                /** @description Namespace of the release. */
+                                releaseNamespace?: string;
+                                /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                                repoURL?: string;
+                                /** @description Time limit of a deployment, such as `5m`. */
+                                timeout?: string;
+                                /** @description User name for the repository. */
+                                username?: string;
+                                /** @description Secret that holds the user name. */
+                                usernameRef?: {
+                                    /** @description The project secret that holds it. */
+                                    projectSecretRef?: {
+                                        /** @description Key of the value. It can be empty if the secret has only one. */
+                                        key?: string;
+                                        /** @description Name of the secret. */
+                                        name?: string;
+                                        /** @description Name of the project. */
+                                        project?: string;
+                                    };
+                                };
+                                /** @description Helm values, as YAML. */
+                                values?: string;
+                                /** @description Version of the chart, or a range such as `^1.2`. Each deployment uses the latest that matches. */
+                                version?: string;
+                                /** @description If true, a deployment waits until the workloads are ready. */
+                                wait?: boolean;
+                            }[];
+                            /** @description Labels and annotations of the namespace, up to 1 KiB. */
+                            metadata?: {
+                                /** @description Annotations. */
+                                annotations?: {
+                                    [key: string]: string;
+                                };
+                                /** @description Labels. */
+                                labels?: {
+                                    [key: string]: string;
+                                };
+                            };
+                            /** @description Manifests that are applied in the namespace, as YAML. */
+                            objects?: string;
+                        };
                     };
                     /** @description Semantic version, such as `1.2.0`. */
                     version?: string;
@@ -6187,7 +6760,7 @@ export interface components {
                     failures?: number;
                     /**
                      * @description What is paused: `pool/<name>`, `replace/<node>`, `boot/<node type>/<digest>`,
-                     *     `gang/<namespace>/<name>` or `shape/<id>/<pods>`.
+                     *     `gang/<namespace>/<name>`, `shape/<id>/<pods>` or `buffer/<id>`.
                      */
                     key?: string;
                     /** @description The latest failure. */
@@ -6197,6 +6770,23 @@ export interface components {
                      * @description End of the pause.
                      */
                     until?: string;
+                }[];
+                /** @description The spare capacity that the tenant cluster's CapacityBuffers ask for. */
+                buffers?: {
+                    /** @description True if it lacks space until something changes, and false if it has its space or nodes are on their way. */
+                    isBlocked?: boolean;
+                    /** @description Human-readable explanation, with what would help. */
+                    message?: string;
+                    /** @description Namespace and name, as `namespace/name`. */
+                    name?: string;
+                    /** @description Number of those that could start now. */
+                    ready?: number;
+                    /** @description Machine-readable reason, such as `FitsExistingCapacity` or `GpuQuotaExceeded`. */
+                    reason?: string;
+                    /** @description Number of pods for which it asks for space. */
+                    replicas?: number;
+                    /** @description ID of the shape of the pods for which it keeps space. */
+                    shape?: string;
                 }[];
                 /** @description The state of each pool. */
                 pools?: {
@@ -6791,6 +7381,8 @@ export interface components {
                         /** @description Size of the encrypted file. */
                         sizeBytes?: number;
                     }[];
+                    /** @description Host epoch of the tenant cluster at the last write. With another one, its data may have been restored since. */
+                    hostEpoch?: number;
                     /** @description Times that can be restored, oldest first. The times of the changes between two intervals are not known. */
                     intervals?: {
                         /**
@@ -6915,7 +7507,7 @@ export interface components {
                 /** @description CA certificates of the receiver, in PEM. By default, the servers' system trust store is used. */
                 caCertificates?: string;
                 /** @description Types of events to send. If it is empty, all are sent. */
-                events?: ("tenant.ready" | "tenant.failed" | "tenant.failed_over" | "tenant.auto_deletion_scheduled" | "tenant.maintenance_scheduled" | "tenant.maintenance_failed" | "quota.nearly_used" | "snapshot.failed")[];
+                events?: ("tenant.ready" | "tenant.failed" | "tenant.failed_over" | "tenant.auto_deletion_scheduled" | "tenant.maintenance_scheduled" | "tenant.maintenance_failed" | "space.auto_deletion_scheduled" | "quota.nearly_used" | "snapshot.failed")[];
                 /**
                  * @description Signing secret: `whsec_` and 24 to 64 random bytes in base64. During a rotation, give two, separated by a
                  *     space. It is stored sealed and never returned. An update that omits it keeps it.
