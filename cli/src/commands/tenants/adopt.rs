@@ -183,18 +183,28 @@ fn describe(plan: &AdoptionPlan) -> String {
     sections.join("\n")
 }
 
+/// Returns how far the adoption by `instance` is, or the reason why waiting does not help.
+fn progress(kind: InstanceKind, instance: &VirtualClusterInstance) -> std::result::Result<Progress<()>, &str> {
+    let status = &instance.status;
+    let has_served = status.helm.as_ref().is_some_and(|release| release.applied.is_some());
+    // The agent adopts a space even while it sleeps, but a vCluster only while it should run.
+    let needs_wake = kind == InstanceKind::Tenant && !has_served;
+
+    match tenant::phase(instance) {
+        "Sleeping" if needs_wake => Err("it was put to sleep first; keep it awake, and repeat this command"),
+        "Ready" | "Sleeping" => Ok(Progress::Done(())),
+        "Failed" | "Terminating" => Err(status.message.as_str()),
+        _ => Ok(Progress::Waiting(status.message.clone())),
+    }
+}
+
 async fn wait_until_adopted(app: &App, instance: Instance<'_>, args: &AdoptArgs) -> Result<()> {
     let Instance { kind, name, .. } = instance;
     let check = |found: Option<Served<VirtualClusterInstance>>| {
         let Some(found) = found else {
             return Err(Error::failed(format!("{kind} {name} was deleted")));
         };
-        let message = &found.status.message;
-        match tenant::phase(&found) {
-            "Ready" | "Sleeping" => Ok(Progress::Done(())),
-            "Failed" | "Terminating" => Err(Error::failed(format!("{kind} {name} is not adopted: {message}"))),
-            _ => Ok(Progress::Waiting(message.clone())),
-        }
+        progress(kind, &found).map_err(|reason| Error::failed(format!("{kind} {name} is not adopted: {reason}")))
     };
 
     let mut step = Step::start(app.output, &app.clock, &format!("adopting {name}"));
@@ -206,4 +216,31 @@ async fn wait_until_adopted(app: &App, instance: Instance<'_>, args: &AdoptArgs)
 
     step.done("ready");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::fleet::intent::HelmConfig;
+    use hanse_api::tenants::Phase;
+
+    #[test]
+    fn sleeping_vcluster_is_adopted_only_if_it_has_served() {
+        let mut instance = VirtualClusterInstance::default();
+        instance.status.phase = Phase::Sleeping;
+        assert!(matches!(
+            progress(InstanceKind::Space, &instance),
+            Ok(Progress::Done(()))
+        ));
+        assert!(progress(InstanceKind::Tenant, &instance).is_err());
+
+        instance.status.helm = Some(Box::default());
+        assert!(progress(InstanceKind::Tenant, &instance).is_err());
+
+        instance.status.helm.as_mut().unwrap().applied = Some(HelmConfig::default());
+        assert!(matches!(
+            progress(InstanceKind::Tenant, &instance),
+            Ok(Progress::Done(()))
+        ));
+    }
 }
