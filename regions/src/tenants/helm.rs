@@ -7,7 +7,7 @@
 use hanse_api::Condition;
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::intent::{
-    BackingStore, HelmConfig, HelmIntent, Runtime, TenantIntent, TenantReport, UpgradeStage,
+    Adoption, BackingStore, DeletionPolicy, HelmConfig, HelmIntent, Runtime, TenantIntent, TenantReport, UpgradeStage,
 };
 use hanse_api::tenants::VirtualClusterInstance;
 use hanse_api::tenants::adoption::is_released_by_deletion;
@@ -32,6 +32,20 @@ pub(crate) fn is_helm_host(cache: &ManagementCache, cluster: &str) -> bool {
 pub(crate) fn listed_release<'a>(cache: &'a ManagementCache, cluster: &str, id: &str) -> Option<&'a HelmIntent> {
     let tenants = &cache.intents.get_by_name(cluster)?.object.spec.tenants;
     tenants.iter().find(|tenant| tenant.tenant == id)?.helm.as_deref()
+}
+
+/// Returns the adoption of `tenant` for its agent. One that has not completed is undone, whatever its policy.
+fn adoption(tenant: &VirtualClusterInstance) -> Option<Box<Adoption>> {
+    let mut adoption = tenant.spec.adoption.clone()?;
+    if tenant
+        .status
+        .helm
+        .as_ref()
+        .is_none_or(|release| release.applied.is_none())
+    {
+        adoption.deletion_policy = DeletionPolicy::Release;
+    }
+    Some(adoption)
 }
 
 /// Returns the sleeping entry that keeps the volumes of a release that `cluster` should no longer run.
@@ -71,7 +85,7 @@ pub(crate) fn kept_release(cache: &ManagementCache, cluster: &str, old: &TenantI
     release.has_quota = false;
     // The policy may have changed just before the deletion.
     if let Some(tenant) = tenant.filter(|tenant| tenant.object.metadata.uid == old.tenant) {
-        release.adoption.clone_from(&tenant.object.spec.adoption);
+        release.adoption = adoption(&tenant.object);
     }
     Some(kept)
 }
@@ -233,7 +247,7 @@ pub(crate) fn intent(
         has_quota: has_own_quota
             || project.is_none_or(|project| !project.object.spec.quotas.compute_limits().is_empty()),
         namespace: status.namespace.clone(),
-        adoption: tenant.spec.adoption.clone(),
+        adoption: adoption(tenant),
         release: status.release.clone(),
         backing_store: status.backing_store,
         sleeping: config.is_none(),

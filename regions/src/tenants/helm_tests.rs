@@ -307,13 +307,18 @@ fn adopted_tenant_keeps_its_release_and_its_versions_until_it_is_deleted() {
 
         let listed = release(&fixture, "a").unwrap();
         assert_eq!([listed.namespace.as_str(), listed.release.as_str()], ["team-a", "shop"]);
-        assert_eq!(listed.adoption, demo(&fixture).spec.adoption);
+        assert!(listed.adoption.as_ref().unwrap().releases(), "it has not served yet");
         let values = json!({ "controlPlane": { "distro": { "k8s": { "image": { "tag": "v1.33.4" } } } } });
         assert_eq!(
             json!(listed.config),
             json!({ "chart": { "version": "0.30.1" }, "values": values })
         );
         assert!(check_move(&fixture, "b").unwrap_err().contains("cannot move"));
+
+        edit(&mut fixture, |tenant| {
+            tenant.status.helm.as_mut().unwrap().applied = Some(listed.config.clone());
+        });
+        assert_eq!(release(&fixture, "a").unwrap().adoption, demo(&fixture).spec.adoption);
 
         edit(&mut fixture, |tenant| tenant.metadata.deletion_timestamp = Some(START));
         assert_eq!(

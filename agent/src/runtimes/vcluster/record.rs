@@ -54,11 +54,11 @@ impl Record {
         self.found = Some(Box::new(found));
     }
 
-    /// Returns true if a removal leaves the vCluster running. So does that of an adoption that has not completed, or
-    /// that the servers have forgotten.
+    /// Returns true if a removal leaves the vCluster running. So does that of an adoption that the servers have
+    /// forgotten. They ask for a deletion only once the adoption has completed.
     pub(super) fn is_released(&self) -> bool {
         let adoption = self.adoption.as_ref();
-        adoption.is_some_and(|adoption| adoption.releases() || self.forgotten || !self.is_proven())
+        adoption.is_some_and(|adoption| adoption.releases() || self.forgotten)
     }
 
     /// Passes `intent` to the rollout.
@@ -164,13 +164,13 @@ mod tests {
     }
 
     #[test]
-    fn adopted_vcluster_is_deleted_only_on_request_and_after_it_has_served() {
+    fn adopted_vcluster_is_deleted_on_request_even_if_its_record_was_lost() {
         use hanse_api::fleet::intent::DeletionPolicy::{Delete, Release};
         for (policy, has_served, forgotten, expected) in [
             (None, false, false, false),
             (Some(Release), true, false, true),
             (Some(Delete), true, false, false),
-            (Some(Delete), false, false, true),
+            (Some(Delete), false, false, false),
             (Some(Delete), true, true, true),
         ] {
             let mut record = if has_served { running("1.34") } else { Record::default() };
