@@ -203,7 +203,7 @@ pub(crate) async fn read_keys(api: &ApiClient, namespace: &str, name: &str) -> R
     let secret: Option<Secret> = optional(api.get(&format!("{}/secrets/{secret_name}", path(namespace))).await)?;
     secret.as_ref().and_then(read_credentials).ok_or_else(|| {
         AdoptionError::Refused(format!(
-            "the Secret {secret_name} has no client certificate; start the vCluster, which writes it"
+            "the Secret {secret_name} has no client certificate; restart the vCluster, which writes it"
         ))
     })
 }

@@ -240,6 +240,11 @@ fn manage(fixture: &Installation, first_page: &str) -> Result<()> {
 
     fixture.run(&format!("hanse sleep {RELEASE} --yes"))?;
     ensure!(fixture.run(&site_pod)?.is_empty());
+
+    // The vCluster writes the agent's credentials again when it starts.
+    fixture.run(&format!(
+        "kubectl --context {CLUSTER} -n {NAMESPACE} delete secret vc-{RELEASE}"
+    ))?;
     fixture.run(&format!("hanse wake {RELEASE}"))?;
     ensure!(page(fixture, NEW)? == first_page);
     Ok(())

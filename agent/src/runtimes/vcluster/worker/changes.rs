@@ -93,7 +93,7 @@ impl Worker<'_> {
         }
     }
 
-    async fn prepare(&mut self, cluster: &Cluster<'_>, intent: &TenantIntent) -> Result<(), Error> {
+    pub(super) async fn prepare(&mut self, cluster: &Cluster<'_>, intent: &TenantIntent) -> Result<(), Error> {
         cluster.ensure_namespace().await?;
         self.limits
             .ensure(&desired_limits(intent).ok_or(Error::WrongRuntime)?)
@@ -195,7 +195,7 @@ impl Worker<'_> {
         }
     }
 
-    async fn wake(&mut self, cluster: &Cluster<'_>, workload: &Workload) -> Result<(), Error> {
+    pub(super) async fn wake(&mut self, cluster: &Cluster<'_>, workload: &Workload) -> Result<(), Error> {
         if let Some(grant) = &self.grant {
             let observed = cluster.reader.observe(true).await?;
             if observed.pods.is_empty() && !observed.has_synced_pods {

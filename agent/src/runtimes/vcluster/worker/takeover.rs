@@ -37,9 +37,34 @@ impl Worker<'_> {
             return Err(Error::NoPod);
         }
 
+        let keys = adoption::read_keys(&api, &release.namespace, &release.name).await;
+        if matches!(keys, Err(AdoptionError::Refused(_))) {
+            Box::pin(self.start_without_keys(cluster, intent)).await?;
+            if self.observed.ready().next().is_none() {
+                return Err(Error::NoPod);
+            }
+        }
+
         let mut intent = Box::new(intent.clone());
-        intent.pki = Some(adoption::read_keys(&api, &release.namespace, &release.name).await?);
+        intent.pki = Some(keys?);
         Ok(intent)
+    }
+
+    /// Wakes a vCluster whose Secret is missing. It writes that when it starts.
+    async fn start_without_keys(&mut self, cluster: &Cluster<'_>, intent: &TenantIntent) -> Result<(), Error> {
+        self.observe(cluster).await?;
+        let mut asleep = self.observed.workloads.clone();
+        asleep.retain(|workload| workload.awake_replicas.is_some());
+        if !self.is_leader || asleep.is_empty() {
+            return Ok(());
+        }
+
+        self.host.leadership.confirm(&*self.host.clock).await?;
+        Box::pin(self.prepare(cluster, intent)).await?;
+        for workload in &asleep {
+            Box::pin(self.wake(cluster, workload)).await?;
+        }
+        Ok(())
     }
 
     async fn take_over(&mut self, claim: &Claim<'_>) -> Result<(), Error> {
