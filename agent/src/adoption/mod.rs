@@ -164,7 +164,7 @@ pub(crate) async fn release(api: &ApiClient, name: &str, owner: Owner<'_>) -> Re
     // The worker for HTTP traffic tries this only once, and only if it runs when the owner is deleted.
     host_namespace::delete_wake_slices(api, name, owner.uid).await?;
 
-    // This removes the labels and annotations of a template. Pod Security stays until the last request.
+    // This undoes the labels and annotations of a template. Pod Security stays until the last request.
     host_namespace::apply_metadata(api, &namespace, &BTreeMap::new(), &BTreeMap::new()).await?;
 
     api.merge(&path(name), &host_namespace::release_patch(&namespace))

@@ -25,6 +25,7 @@ async fn namespaces_are_planned_adopted_and_released() {
     let server = ApiServer::start().await;
     Box::pin(plan_lists_rejected_pods_and_changes_nothing(&server.api)).await;
     Box::pin(release_undoes_an_adoption(&server.api)).await;
+    Box::pin(release_restores_what_a_template_has_replaced(&server.api)).await;
     Box::pin(only_the_checked_namespace_is_adopted(&server.api)).await;
     Box::pin(privileged_namespaces_are_refused(&server.api)).await;
     Box::pin(only_a_sound_release_is_adopted(&server.api)).await;
@@ -143,6 +144,35 @@ async fn release_undoes_an_adoption(api: &ApiClient) {
             let kept = api.list(collection, 10).await.unwrap();
             assert_eq!(Vec::from_iter(kept.into_iter().map(|object| object.name)), ["own"]);
         }
+    }
+}
+
+async fn release_restores_what_a_template_has_replaced(api: &ApiClient) {
+    let name = "templated";
+    let adoption = create(api, name, json!({"team": "own"})).await;
+    let annotate = json!({"metadata": {"annotations": {"team": "own"}}});
+    api.merge(&path(name), &annotate).await.unwrap();
+    let before = metadata(api, name).await;
+
+    // The second adoption starts from what the first release has restored.
+    for values in [["first", "second"], ["third", "own"]] {
+        let claim = claim(api, name, &adoption);
+        let checked = claim.check().await.unwrap().unwrap();
+        claim.commit(&checked).await.unwrap();
+
+        for value in values {
+            let template = BTreeMap::from(["team", "added"].map(|key| (key.to_owned(), value.to_owned())));
+            let namespace = owned(api, name, OWNER).await.unwrap().unwrap();
+            host_namespace::apply_metadata(api, &namespace, &template, &template)
+                .await
+                .unwrap();
+            assert_eq!(metadata(api, name).await["labels"]["team"], value);
+        }
+
+        release(api, name, OWNER).await.unwrap();
+        let after = metadata(api, name).await;
+        assert_eq!(after["labels"], before["labels"]);
+        assert_eq!(after["annotations"], before["annotations"]);
     }
 }
 

@@ -7,6 +7,7 @@ use hanse_k8s::{ApiClient, ApiError, Resource};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, ResourceExt};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -22,6 +23,8 @@ const OWN_PREFIX: &str = "hanse.dev/";
 const ANNOTATION_ADOPTED: &str = "hanse.dev/adopted-uid";
 /// Annotation of an adopted namespace with the Pod Security Standard that it enforced before. It is empty for none.
 const ANNOTATION_EARLIER_POD_SECURITY: &str = "hanse.dev/pod-security-before-adoption";
+/// Annotation of an adopted namespace with the values that a template has replaced, as [`Replaced`] in JSON.
+const ANNOTATION_REPLACED: &str = "hanse.dev/metadata-before-template";
 /// The Pod Security Standard that forbids host paths, host namespaces and privileged containers.
 const BASELINE: &str = "baseline";
 /// Maximum length of a label value.
@@ -128,7 +131,64 @@ fn keep_pod_security(namespace: &Namespace, labels: &mut BTreeMap<String, String
         .or_insert_with(|| level.to_owned());
 }
 
-/// Gives `namespace` the labels and annotations of a template, and removes those that an earlier call has set.
+/// The values that an adopted namespace had for the keys that a template sets. `None` stands for a key that it lacked.
+#[derive(Default, Serialize, Deserialize)]
+struct Replaced {
+    labels: BTreeMap<String, Option<String>>,
+    annotations: BTreeMap<String, Option<String>>,
+}
+
+impl Replaced {
+    /// Returns what `namespace` has recorded, and its present values for the further keys of a template.
+    fn of(namespace: &Namespace, labels: &BTreeMap<String, String>, annotations: &BTreeMap<String, String>) -> Self {
+        if !namespace.annotations().contains_key(ANNOTATION_ADOPTED) {
+            return Self::default();
+        }
+
+        let recorded = namespace.annotations().get(ANNOTATION_REPLACED);
+        let recorded = recorded.and_then(|text| serde_json::from_str::<Self>(text).ok());
+        let mut replaced = recorded.unwrap_or_default();
+        for (earlier, present, wanted) in [
+            (&mut replaced.labels, namespace.labels(), labels),
+            (&mut replaced.annotations, namespace.annotations(), annotations),
+        ] {
+            for key in wanted.keys() {
+                earlier.entry(key.clone()).or_insert_with(|| present.get(key).cloned());
+            }
+        }
+        replaced
+    }
+
+    /// Returns the value of [`ANNOTATION_REPLACED`], unless there is nothing to record.
+    fn annotation(&self) -> Option<String> {
+        let is_empty = self.labels.is_empty() && self.annotations.is_empty();
+        (!is_empty).then(|| json!(self).to_string())
+    }
+
+    /// Returns the metadata that restores and forgets the keys that a template no longer sets, if there are any.
+    fn restore(mut self, labels: &BTreeMap<String, String>, annotations: &BTreeMap<String, String>) -> Option<Value> {
+        let mut restored = Self::default();
+        for (earlier, dropped, wanted) in [
+            (&mut self.labels, &mut restored.labels, labels),
+            (&mut self.annotations, &mut restored.annotations, annotations),
+        ] {
+            dropped.clone_from(earlier);
+            dropped.retain(|key, _| !wanted.contains_key(key));
+            earlier.retain(|key, _| wanted.contains_key(key));
+        }
+        if restored.labels.is_empty() && restored.annotations.is_empty() {
+            return None;
+        }
+
+        restored
+            .annotations
+            .insert(ANNOTATION_REPLACED.to_owned(), self.annotation());
+        Some(json!(restored))
+    }
+}
+
+/// Gives `namespace` the labels and annotations of a template, and removes those that an earlier call has set. An
+/// adopted namespace gets back the values that those had replaced.
 ///
 /// # Errors
 ///
@@ -139,6 +199,12 @@ pub async fn apply_metadata(
     labels: &BTreeMap<String, String>,
     annotations: &BTreeMap<String, String>,
 ) -> Result<(), ApiError> {
+    let replaced = Replaced::of(namespace, labels, annotations);
+    let mut annotations = annotations.clone();
+    if let Some(record) = replaced.annotation() {
+        annotations.insert(ANNOTATION_REPLACED.to_owned(), record);
+    }
+
     let mut labels = labels.clone();
     // If a template stopped setting this label, the apply would remove it.
     keep_pod_security(namespace, &mut labels);
@@ -147,7 +213,14 @@ pub async fn apply_metadata(
     let metadata = json!({ "name": name, "uid": namespace.metadata.uid, "labels": labels, "annotations": annotations });
     let body = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata });
     let path = Resource::core("namespaces", false).path("", &name);
-    api.apply(&path, &body).await.map(drop)
+    api.apply(&path, &body).await?;
+
+    // As a part of the apply, these values would belong to the agent, and its next apply would remove them.
+    if let Some(mut restored) = replaced.restore(&labels, &annotations) {
+        restored["uid"] = json!(namespace.metadata.uid);
+        Box::pin(api.merge(&path, &json!({ "metadata": restored }))).await?;
+    }
+    Ok(())
 }
 
 /// Deletes the EndpointSlices in `namespace` that lead the HTTP requests for the owner with this `uid` to the agent.
@@ -173,7 +246,11 @@ pub(crate) fn adoption_patch(namespace: &Namespace, owner: Owner<'_>) -> Value {
         "uid": namespace.metadata.uid,
         "resourceVersion": namespace.resource_version(),
         "labels": adopted_labels(namespace, owner),
-        "annotations": {ANNOTATION_ADOPTED: namespace.metadata.uid, ANNOTATION_EARLIER_POD_SECURITY: earlier},
+        "annotations": {
+            ANNOTATION_ADOPTED: namespace.metadata.uid,
+            ANNOTATION_EARLIER_POD_SECURITY: earlier,
+            ANNOTATION_REPLACED: null,
+        },
     }})
 }
 
