@@ -327,3 +327,53 @@ fn adopted_tenant_keeps_its_release_and_its_versions_until_it_is_deleted() {
         );
     }
 }
+
+/// Makes `tenant` adopt the vCluster in the namespace `team` of cluster `a`.
+fn adopt_team(tenant: &mut VirtualClusterInstance) {
+    let spec = json!({
+        "clusterRef": { "cluster": "a", "namespace": "team", "virtualCluster": "shop" },
+        "adoption": { "namespaceUID": "uid-1", "chartVersion": "0.30.1", "kubernetesVersion": "1.33.4" },
+    });
+    tenant.spec = serde_json::from_value(spec).unwrap();
+}
+
+#[test]
+fn adoption_is_placed_although_another_cluster_has_a_namespace_of_that_name() {
+    let mut fixture = fixture();
+    place(&mut fixture, |tenant| {
+        tenant.spec.cluster_ref.cluster = "b".into();
+        tenant.spec.cluster_ref.namespace = "team".into();
+    })
+    .unwrap();
+
+    let mut other = vci("other");
+    adopt_team(&mut other);
+    fixture.tenant(&other);
+    let mut plan = scheduler::Placement::default().plan(&fixture.cache, &tenant_ref("other"), START);
+    let scheduler::Step::AssignHost { tenant, .. } = plan.steps.remove(0).step else {
+        panic!("it was not placed");
+    };
+    assert_eq!(tenant.status.helm.as_ref().unwrap().namespace, "team");
+}
+
+#[test]
+fn space_template_is_not_applied_to_an_adopted_namespace() {
+    for is_adopted in [false, true] {
+        let mut fixture = fixture();
+        place(&mut fixture, |tenant| {
+            adopt_team(tenant);
+            tenant.spec.adoption.take_if(|_| !is_adopted);
+        })
+        .unwrap();
+
+        let mut tenant = json!(demo(&fixture));
+        tenant["spec"]["templateRef"] = json!({ "name": "small" });
+        tenant["status"]["appliedTemplate"] = json!({ "name": "small" });
+        tenant["status"]["virtualCluster"] = json!({ "spaceTemplate": { "metadata": { "labels": { "team": "a" } } } });
+        let tenant: VirtualClusterInstance = serde_json::from_value(tenant).unwrap();
+        settle(fixture.tenant(&tenant));
+
+        let listed = release(&fixture, "a").unwrap();
+        assert_eq!(listed.host_metadata.labels.is_empty(), is_adopted);
+    }
+}

@@ -20,6 +20,31 @@ async fn start() -> (Fixture, Client) {
 }
 
 #[tokio::test]
+async fn namespace_pattern_does_not_apply_to_an_adoption() {
+    let (fixture, _pat) = start().await;
+    let admin = fixture.admin();
+    let text = "{{ .Values.loft.name }}-ns";
+    let pattern = json!({ "spec": { "namespacePattern": { "space": text, "virtualCluster": text } } });
+    admin.merge(&format!("{API}/projects/lab"), &pattern).await.ok();
+
+    let vcluster = json!({ "namespaceUID": "uid-1", "chartVersion": "0.30.1", "kubernetesVersion": "1.33.4" });
+    for (plural, adoption) in [
+        ("virtualclusterinstances", vcluster),
+        ("spaceinstances", json!({ "namespaceUID": "uid-1" })),
+    ] {
+        let collection = format!("{API}/namespaces/p-lab/{plural}");
+        let spec = json!({ "clusterRef": { "cluster": CLUSTER }, "adoption": adoption });
+        let mut instance = json!({ "metadata": { "name": "shop" }, "spec": spec });
+        // The pattern must not choose the namespace to adopt.
+        admin.post(&collection, &instance).await.fails(422);
+
+        instance["spec"]["clusterRef"]["namespace"] = "team-a".into();
+        let created = admin.post(&collection, &instance).await.ok();
+        assert_eq!(created["spec"]["clusterRef"]["namespace"], "team-a");
+    }
+}
+
+#[tokio::test]
 async fn only_the_clusters_administrator_adopts_and_releases() {
     let (fixture, pat) = start().await;
     let admin = fixture.admin();
