@@ -528,7 +528,7 @@ impl Agent {
 
         agent.spawn_reports(config.cluster.clone(), deps.version.clone());
         agent.spawn_rotation();
-        crate::apps::start(&agent.host, config.kubernetes.is_some());
+        crate::apps::start(&agent.host, agent.state.clone(), config.kubernetes.is_some());
         crate::spaces::start(&config.cluster, &agent.host);
         if let Some(access) = kubernetes {
             let applied = agent.applied.clone();

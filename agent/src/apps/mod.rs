@@ -1,21 +1,26 @@
 //! Runs the app tasks of the intent with helm (`hanse_api::apps::protocol`).
 //!
-//! The agent keeps no state about apps. The servers choose the tasks, and schedule retries. A task that leaves the
-//! intent is cancelled, and the next attempt recovers its release.
+//! The servers choose the tasks, and schedule retries. A task that leaves the intent is cancelled, and the next attempt
+//! recovers its release.
 //!
+//! - `grants`: the role bindings of scripts, which are the agent's only state about apps.
 //! - `script`: what follows helm if the app is a script.
 
+mod grants;
 mod script;
 
 use crate::connected_cluster::host_namespace::owner_uid;
+use crate::error::AgentError;
 use crate::helm::data_guard::DataGuard;
 use crate::helm::{
     ChartSource, Destination, HelmError, MAX_CONCURRENT_RUNS, Reach, Release, ReleaseStatus, RemoteChart,
     UpgradeOptions,
 };
 use crate::proxy::api_proxy::check_policy;
+use crate::replica::records::StateFiles;
 use crate::tenant::Host;
 use futures::future::{BoxFuture, FutureExt as _, join_all};
+use grants::{Grant, Grants};
 use hanse_api::apps::app_instance::{AppResult, LABEL_INSTANCE};
 use hanse_api::apps::digest;
 use hanse_api::apps::protocol::{APP_CALL_PATH, AppCall, AppContent, AppJob, MAX_JOB_BYTES, MAX_TASKS};
@@ -25,6 +30,7 @@ use hanse_api::tenants::space;
 use hanse_base::BoxError;
 use hanse_base::backoff::Backoff;
 use hanse_base::clock::timeout;
+use hanse_base::supervisor::error_chain;
 use hanse_tunnel::{StoreHead, full_body};
 use http::StatusCode;
 use http_body_util::{BodyExt as _, Limited};
@@ -32,6 +38,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 
 /// Label of a release with its [`AppContent::digest`].
 const LABEL_DIGEST: &str = "hanse.dev/app-digest";
@@ -43,6 +50,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds of the backoff after a failed call.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(15);
+/// Interval between attempts to delete the role bindings that scripts have left.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
 
 const _: () = assert!(
     MAX_TASKS < MAX_CONCURRENT_RUNS,
@@ -50,11 +59,15 @@ const _: () = assert!(
 );
 
 /// Starts to run the tasks. `has_cluster_api` is true if the agent is configured to reach its cluster's own API.
-pub(crate) fn start(host: &Arc<Host>, has_cluster_api: bool) {
-    let runner = Runner {
+pub(crate) fn start(host: &Arc<Host>, state: StateFiles, has_cluster_api: bool) {
+    let runner = Arc::new(Runner {
         host: Arc::clone(host),
         has_cluster_api,
-    };
+        grants: Mutex::new(Grants(state)),
+    });
+
+    let sweeper = Arc::clone(&runner);
+    host.spawn_for_leader("script-grants", async move { Box::pin(sweeper.sweep_grants()).await });
     host.spawn_for_leader("apps", async move {
         let mut desired = runner.host.app_tasks.subscribe();
         let mut running: Vec<(AppTask, BoxFuture<'_, ()>)> = Vec::new();
@@ -105,9 +118,72 @@ fn is_up_to_date(labels: &BTreeMap<String, String>, task: &AppTask, content: &Ap
 struct Runner {
     host: Arc<Host>,
     has_cluster_api: bool,
+    /// Locked during a revocation, so that this cannot delete the binding of an attempt that starts meanwhile.
+    grants: Mutex<Grants>,
 }
 
 impl Runner {
+    /// Keeps deleting the role bindings of the scripts whose tasks have left the intent.
+    async fn sweep_grants(&self) -> Result<(), BoxError> {
+        let mut tasks = self.host.app_tasks.subscribe();
+        loop {
+            // This also gives the helm of a cancelled attempt time to end.
+            self.host.clock.sleep(SWEEP_INTERVAL).await;
+            match Box::pin(self.sweep_once()).await {
+                Ok(0) => tasks.changed().await?,
+                Ok(_) => {}
+                Err(error) => {
+                    let error = error_chain(&error);
+                    tracing::warn!(error, "cannot update the record of the role bindings of scripts");
+                }
+            }
+        }
+    }
+
+    /// Revokes each grant that is due and whose destination is running. Returns the number of grants that it found.
+    async fn sweep_once(&self) -> Result<usize, AgentError> {
+        let found = self.grants.lock().await.list().await?;
+        for grant in &found {
+            let Ok(release) = self.release(&grant.job) else {
+                continue;
+            };
+
+            let grants = self.grants.lock().await;
+            let is_recorded = grants.list().await?.iter().any(|other| other.task == grant.task);
+            let is_running = self.host.app_tasks.borrow().contains(&grant.task);
+            if is_running || !is_recorded {
+                continue;
+            }
+
+            let attempt = script::Attempt {
+                run: &grant.run,
+                destination: &release.destination,
+                clock: &*self.host.clock,
+            };
+            if let Err(error) = Box::pin(attempt.revoke()).await {
+                tracing::warn!(app = grant.task.name, %error, "cannot delete the role binding of a script");
+                continue;
+            }
+            grants.remove(grant).await?;
+        }
+        Ok(found.len())
+    }
+
+    /// Records the role binding that `job` creates, if it is a script.
+    async fn record_grant(&self, task: &AppTask, job: &AppJob) -> Result<(), AppResult> {
+        let Some(run) = job.content.as_ref().and_then(|content| content.script.as_ref()) else {
+            return Ok(());
+        };
+
+        let grant = Grant::new(task, job, run);
+        let added = self.grants.lock().await.add(&grant).await;
+        added.map_err(|error| {
+            let cause = error_chain(&error);
+            let message = format!("the agent cannot record the script's role binding: {cause}");
+            AppResult::failure("DeployFailed", message)
+        })
+    }
+
     /// Runs `task` once, and then stays pending, so that it is not started again while the intent still lists it.
     async fn run(&self, task: AppTask) {
         let mut call = AppCall { task, result: None };
@@ -219,6 +295,10 @@ impl Runner {
         let is_own = labels
             .as_ref()
             .map(|labels| labels.get(LABEL_INSTANCE) == Some(&instance));
+        if is_own != Some(false) {
+            Box::pin(self.record_grant(task, &job)).await?;
+        }
+
         if let (Some(content), Some(labels), Some(true)) = (&job.content, &labels, is_own)
             && is_up_to_date(labels, task, content)
             && let Some(latest) = helm.status(&release).await?

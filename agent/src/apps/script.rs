@@ -61,7 +61,7 @@ impl Attempt<'_> {
     }
 
     /// Deletes the role binding. Other users of the namespace could otherwise go on using its ServiceAccount.
-    async fn revoke(&self) -> Result<(), BoxError> {
+    pub(super) async fn revoke(&self) -> Result<(), BoxError> {
         self.send(Method::DELETE, &self.run.binding_path()).await.map(drop)
     }
 
