@@ -66,6 +66,8 @@ pub(crate) enum Error {
     NoIngressPolicy,
     #[error("its control plane pod has not started")]
     NoPod,
+    #[error("its control plane has not written its credentials yet")]
+    NoCredentials,
     #[error(
         "vCluster could uninstall what it has installed from experimental.deploy; undo the change, and repeat it \
          when the tenant cluster is ready and no other change is in progress"
@@ -124,9 +126,8 @@ impl Error {
             Self::Helm(error) => error.retryable(),
             Self::Agent(error) => error.retryable(),
             Self::Namespace(error) => error.retryable(),
-            Self::Api(_) | Self::Limits(_) | Self::Timeout(_) | Self::NoEffect | Self::NoPod | Self::WouldUninstall => {
-                true
-            }
+            Self::Api(_) | Self::Limits(_) | Self::Timeout(_) | Self::NoEffect | Self::WouldUninstall => true,
+            Self::NoPod | Self::NoCredentials => true,
             Self::Check(_) | Self::Refused(_) | Self::Version(..) | Self::StillDeploying(_) | Self::NoIngressPolicy => {
                 false
             }

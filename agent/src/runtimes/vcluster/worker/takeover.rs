@@ -40,9 +40,9 @@ impl Worker<'_> {
         let keys = adoption::read_keys(&api, &release.namespace, &release.name).await;
         if matches!(keys, Err(AdoptionError::Refused(_))) {
             Box::pin(self.start_without_keys(cluster, intent)).await?;
-            if self.observed.ready().next().is_none() {
-                return Err(Error::NoPod);
-            }
+            let is_ready = self.observed.ready().next().is_some();
+            let is_late = self.observed_at >= self.attempt.started + self.runtime.ready_timeout;
+            await_keys(is_ready, is_late)?;
         }
 
         let mut intent = Box::new(intent.clone());
@@ -107,5 +107,26 @@ impl Worker<'_> {
         let release = adoption::release(&api, &cluster.release.namespace, cluster.reader.owner);
         let released = self.limits.suspended(Box::pin(release)).await;
         Ok(released.map_err(AdoptionError::Api)?)
+    }
+}
+
+/// Returns a temporary error while a vCluster may still write its missing Secret. It does that after its pod is ready.
+fn await_keys(is_ready: bool, is_late: bool) -> Result<(), Error> {
+    match (is_ready, is_late) {
+        (false, _) => Err(Error::NoPod),
+        (true, false) => Err(Error::NoCredentials),
+        (true, true) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ready_pod_has_time_to_write_its_secret() {
+        assert!(await_keys(false, false).is_err_and(|error| error.retryable()));
+        assert!(await_keys(true, false).is_err_and(|error| error.retryable()));
+        assert!(await_keys(true, true).is_ok());
     }
 }
