@@ -114,7 +114,7 @@ fn old(script: &str) -> String {
     format!(
         "rm -f forward.log
          kubectl --context {CLUSTER} -n {NAMESPACE} port-forward service/{RELEASE} :443 >forward.log 2>&1 &
-         forwarder=$!; trap 'kill $forwarder' EXIT
+         forwarder=$!; trap 'kill $forwarder || true' EXIT
          until grep -qs Forwarding forward.log; do kill -0 $forwarder; sleep 0.1; done
          port=$(sed -n 's/^Forwarding from 127.0.0.1:\\([0-9]*\\).*/\\1/p' forward.log)
          sed -i \"s|server: .*|server: https://localhost:$port|\" old.yaml
