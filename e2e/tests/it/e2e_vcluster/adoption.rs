@@ -70,7 +70,8 @@ fn follow(fixture: &Installation, heading: &str) -> Result<String> {
 fn workloads(fixture: &Installation, namespace: &str) -> Result<String> {
     fixture.run(&format!(
         "kubectl --context {CLUSTER} -n {namespace} get pods,pvc -l '!k8s-app' -o \
-           'custom-columns=UID:metadata.uid,DELETED:metadata.deletionTimestamp,RESTARTS:status..restartCount'"
+           'custom-columns=UID:metadata.uid,DELETED:metadata.deletionTimestamp,\
+            RESTARTS:status.containerStatuses[*].restartCount'"
     ))
 }
 
