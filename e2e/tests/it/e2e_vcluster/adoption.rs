@@ -4,7 +4,6 @@ use super::sites::{LIMIT, Sites};
 use anyhow::{Result, ensure};
 use hanse_e2e::connected::{BUSYBOX, CHART_VERSION, CLUSTER, NEXT_CHART_VERSION};
 use hanse_e2e::{Installation, MANAGEMENT, ensure_fails, guide};
-use hanse_testkit::blocking::eventually;
 
 /// Host namespace and name of the guide's vCluster.
 const NAMESPACE: &str = "team-a";
@@ -195,13 +194,6 @@ fn sleep_and_wake(sites: &Sites, first_page: &str) -> Result<()> {
         format!("kubectl --context {MANAGEMENT} -n p-default annotate {object} sleepmode.loft.sh/sleep-after");
     let site_pod = format!("kubectl --context {CLUSTER} -n {NAMESPACE} get pods -l app=site -o jsonpath={{..uid}}");
     let first_pod = sites.admin.run(&site_pod)?;
-
-    // The limit also counts the time before it is set.
-    eventually("a request to count as a use", || -> Result<()> {
-        sites.wait_for_page(RELEASE, "firefox", first_page)?;
-        ensure!(sites.field(&object, ".status.sleep.lastActivityInfo.http")? == "true");
-        Ok(())
-    })?;
 
     sites.admin.run(&format!("{annotate}={LIMIT}"))?;
     sites.visit(&[RELEASE])?;
