@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::build::{self, Profile};
 use crate::stages::Stage;
-use crate::step::{self, Step};
+use crate::step::Step;
 use crate::{cargo, tidy, tools, web};
 
 /// Returns rustfmt, the project rules, the web UI's checks, cargo-deny and clippy.
@@ -72,11 +72,4 @@ fn deny() -> Result<()> {
     step.run(deny.args(["bans", "licenses", "sources"]))?;
     step.finish("ok");
     Ok(())
-}
-
-/// Checks the dependencies against the current RustSec database.
-pub(crate) fn advisories() -> Result<()> {
-    let mut deny = Command::new(tools::programs::cargo_deny()?);
-    deny.current_dir(cargo::root()).args(["check", "advisories"]);
-    step::run_visibly("the check for advisories", &mut deny)
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
+mod advisories;
 mod api_docs;
 mod bench;
 mod build;
@@ -75,7 +76,7 @@ enum Task {
     Verification,
     /// Check formatting, project rules, lints and dependency licences
     Check,
-    /// Check the Rust dependencies for security advisories. Needs the network
+    /// Check the Rust, npm and Go dependencies for security advisories. Needs the network
     Advisories,
     /// Check only the project rules: layers, import cycles, size limits and vocabulary (takes seconds)
     Tidy,
@@ -127,7 +128,7 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Sim(options) => sim::run(&options),
         Task::Verification => record::write_page(&cargo::root()),
         Task::Check => stages::run(check::stages()),
-        Task::Advisories => check::advisories(),
+        Task::Advisories => stages::run(advisories::stages()),
         Task::Tidy => check::tidy(),
         Task::Bench(options) => bench::run(&options),
         Task::Dist(options) => dist::run(&options),

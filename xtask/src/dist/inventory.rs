@@ -37,11 +37,11 @@ const NATIVE: [NativeLibrary; 2] = [
 
 /// A library or a program from a third party.
 #[derive(Clone)]
-pub(super) struct Component {
+pub(crate) struct Component {
     /// Type of its package URL, with the namespace if the name lacks it.
-    pub(super) kind: String,
-    pub(super) name: String,
-    pub(super) version: String,
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    pub(crate) version: String,
     /// SPDX expression, if the package declares one.
     pub(super) license: Option<String>,
     /// Files with its licences and notices.
@@ -49,7 +49,7 @@ pub(super) struct Component {
 }
 
 impl Component {
-    pub(super) fn new(kind: &str, name: &str, version: &str, license: Option<&str>, texts: Vec<PathBuf>) -> Self {
+    pub(crate) fn new(kind: &str, name: &str, version: &str, license: Option<&str>, texts: Vec<PathBuf>) -> Self {
         Self {
             kind: kind.to_owned(),
             name: name.to_owned(),
@@ -158,7 +158,7 @@ pub(super) fn npm_packages() -> Result<Vec<Component>> {
 }
 
 /// Returns a Go program's own module, those that are linked into it, and Go's standard library.
-pub(super) fn go_modules(program: &Path) -> Result<Vec<Component>> {
+pub(crate) fn go_modules(program: &Path) -> Result<Vec<Component>> {
     // `go version -m` prints the same, but rejects conda-forge's build of OpenTofu.
     let find = |pattern| {
         let found = stdout(

@@ -18,7 +18,7 @@ mod archive;
 mod baseline;
 mod debian;
 mod image;
-mod inventory;
+pub(crate) mod inventory;
 mod sbom;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

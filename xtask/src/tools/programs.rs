@@ -236,6 +236,12 @@ pub(crate) fn seaweedfs() -> Result<PathBuf> {
     })
 }
 
+pub(crate) fn govulncheck() -> Result<PathBuf> {
+    let version = Versions::read()?.go.govulncheck;
+    let package = "golang.org/x/vuln/cmd/govulncheck";
+    from_go("govulncheck", &version, "govulncheck", package, "")
+}
+
 pub(crate) fn cargo_deny() -> Result<PathBuf> {
     from_crate("cargo-deny", &Versions::read()?.cargo.deny)
 }

@@ -75,6 +75,7 @@ pub(super) struct GoVersions {
     pub(super) kueue: String,
     pub(super) kuberay: String,
     pub(super) custom_metrics: String,
+    pub(super) govulncheck: String,
     /// Version of the build flags and of the Go sources in this repository. It is part of every cache key.
     pub(super) recipe: u32,
 }
@@ -143,6 +144,7 @@ mod tests {
             ("gpu", "github.com/ray-project/kuberay/ray-operator", &go.kuberay),
             ("gpu", "sigs.k8s.io/custom-metrics-apiserver", &go.custom_metrics),
             ("conformance", "k8s.io/kubernetes", &go.conformance),
+            ("govulncheck", "golang.org/x/vuln", &go.govulncheck),
         ] {
             let text = go_mod(dir);
             let words = Vec::from_iter(text.split_whitespace());
