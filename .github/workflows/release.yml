@@ -74,6 +74,8 @@ jobs:
   draft:
     needs: [test, dist, client]
     runs-on: ubuntu-24.04
+    # It holds the signing key, which the jobs that run third-party build scripts must not get.
+    environment: release
     permissions:
       contents: write
     steps:
@@ -83,6 +85,25 @@ jobs:
         with: {pattern: "dist*", path: dist, merge-multiple: true}
       - run: sha256sum hanse-client-{darwin,windows}-*.tar.gz hanse-docs.tar.gz >> SHA256SUMS
         working-directory: dist
+      - name: Install cosign
+        run: |
+          "$CONDA/condabin/conda" create --yes --override-channels --channel=conda-forge \
+            --prefix "$RUNNER_TEMP/cosign" cosign=3.0.4
+          echo "$RUNNER_TEMP/cosign/bin" >> "$GITHUB_PATH"
+      - name: Sign the checksums
+        working-directory: dist
+        env:
+          COSIGN_PRIVATE_KEY: ${{ secrets.COSIGN_PRIVATE_KEY }}
+          COSIGN_PASSWORD: ${{ secrets.COSIGN_PASSWORD }}
+        run: |
+          cosign sign-blob --yes --key env://COSIGN_PRIVATE_KEY --use-signing-config=false --tlog-upload=false \
+            --bundle SHA256SUMS.sigstore.json SHA256SUMS
+      - name: Verify every file with the published key
+        working-directory: dist
+        run: |
+          cosign verify-blob --key ../deploy/cosign.pub --insecure-ignore-tlog \
+            --bundle SHA256SUMS.sigstore.json SHA256SUMS
+          sha256sum -- * | grep -v '  SHA256SUMS' | sort | diff - <(sort SHA256SUMS)
       - env:
           GH_TOKEN: ${{ github.token }}
         run: |
