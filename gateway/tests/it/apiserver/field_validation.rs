@@ -128,8 +128,8 @@ async fn ignored_fields_produce_a_warning() {
         "the warning is not repeated: {:?}",
         warnings(&renamed)
     );
-    let preset = json!({ "spec": { "requirePreset": { "enabled": true } } });
-    assert_eq!(warnings(&admin.merge(&path, &preset).await).len(), 1);
+    let runners = json!({ "spec": { "allowedRunners": [{ "name": "ci" }] } });
+    assert_eq!(warnings(&admin.merge(&path, &runners).await).len(), 1);
 
     let tenants = format!("{API}/namespaces/p-default/virtualclusterinstances{strict}&dryRun=All");
     let tenant = |spec: &Value| json!({ "metadata": { "name": "t" }, "spec": spec });
