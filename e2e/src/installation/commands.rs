@@ -14,8 +14,8 @@ use std::process::{Command, Stdio};
 /// Time after which a script is stopped, in the format of timeout(1).
 const SCRIPT_TIMEOUT: &str = "6m";
 /// Commands of `hanse` that are given the test's project.
-const PROJECT_COMMANDS: &str = "auto-sleep backup connect create delete encryption get list logs member quota share \
-                                sleep snapshot undelete update upgrade wake";
+const PROJECT_COMMANDS: &str = "auto-sleep backup connect create delete encryption get list logs member quota secret \
+                                share sleep snapshot undelete update upgrade wake";
 
 /// Arguments of a command: a list, or a line that is split at spaces, without any quoting.
 pub trait Args {
