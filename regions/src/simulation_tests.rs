@@ -481,6 +481,8 @@ async fn agent_loss_is_reported_but_a_short_disconnect_is_not() {
     sim.advance(Duration::from_secs(5)).await;
     sim.agents.insert("us".into(), agent);
     sim.cluster_online("us");
+    // The end is recorded once the agent has had the time to report a restart.
+    sim.advance(Duration::from_secs(7)).await;
     sim.run_until_quiet().await;
     assert_eq!(sim.writes(), writes + 2, "only its start and its end are recorded");
     assert_eq!(sim.availability("demo").await.outages.len(), 1);
