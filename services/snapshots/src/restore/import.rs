@@ -22,7 +22,7 @@ use hanse_base::rng::SharedRng;
 use hanse_controller::{Recorder, StepError};
 use hanse_crypto::seal::Sealer;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, retry_on_conflict};
-use hanse_state::{Access, GroupId, KeySpaces, StoreError};
+use hanse_state::{Access, GroupId, KeySpaces};
 use hanse_storage::ByteStream;
 use std::sync::Arc;
 use std::time::Duration;
@@ -212,10 +212,6 @@ fn conflict(key: &ObjectKey, problem: &str) -> ObjectError {
 fn upload_error(failure: Failure) -> ObjectError {
     match failure {
         Failure::Fatal(problem) => Status::new(Reason::BadRequest, problem).into(),
-        Failure::Retry(StepError::TenantStore(StoreError::RestoreRejected(_))) => {
-            let message = "the backup has revisions that this store has not reached; use a backup of this installation";
-            Status::new(Reason::BadRequest, message).into()
-        }
         Failure::Retry(StepError::TenantStore(error)) => error.into(),
         Failure::Retry(error) => Status::new(Reason::InternalError, error.to_string()).into(),
     }

@@ -343,10 +343,6 @@ async fn invalid_backup_changes_nothing() {
     *flipped.last_mut().unwrap() ^= 1;
 
     let other = Fixture::new().await;
-    for n in 0..100 {
-        other.put(&n.to_string(), "").await;
-    }
-    let ahead = other.backup();
     copy::close(&other.copy, &Access::tenant(UID)).await.unwrap();
     let incomplete = other.backup();
     other.ctx.tenants.drop_space(UID).await.unwrap();
@@ -360,7 +356,6 @@ async fn invalid_backup_changes_nothing() {
         (&flipped[..], "damaged"),
         (&file[..file.len() - 1], "truncated"),
         (&b"something else"[..], "not a Hanse backup"),
-        (&ahead[..], "a backup of this installation"),
         (&incomplete[..], "incomplete"),
         (&purged[..], "permanently deleted"),
         (&empty.backup()[..], "does not contain the key space"),
@@ -372,6 +367,21 @@ async fn invalid_backup_changes_nothing() {
         assert_eq!(fixture.node().await, "later");
         assert_eq!(fixture.store().await.epochs.current(), 1);
     }
+}
+
+#[tokio::test]
+async fn backup_from_a_busier_store_group_is_restored() {
+    let busier = Fixture::new().await;
+    for n in 0..100 {
+        busier.put(&n.to_string(), "").await;
+    }
+    let file = busier.backup_and_change().await;
+
+    let fixture = Fixture::new().await;
+    fixture.upload(&file).await.unwrap();
+    fixture.finish().await;
+
+    assert_eq!(fixture.node().await, "saved");
 }
 
 #[tokio::test]
