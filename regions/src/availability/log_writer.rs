@@ -113,7 +113,7 @@ pub async fn mark_unobserved(objects: &Objects, now: Timestamp) -> Result<(), Ob
         return Ok(());
     };
 
-    log.object.spec.observe(Some(Trouble::Unobserved), now, now);
+    log.object.spec.observe(Some(Trouble::Unobserved), now);
     objects.commit(vec![log.update()?]).await.map(drop)
 }
 

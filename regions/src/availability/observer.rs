@@ -104,7 +104,7 @@ impl Seen {
 
         let mut log = stored.clone();
         if log.end() < started {
-            log.observe(Some(standstill(cache)), stored.end(), started);
+            log.observe(Some(standstill(cache)), started);
         }
         log.extend(&settled);
         log
@@ -219,17 +219,38 @@ fn sample(seen: &mut Seen, found: &Quorums, rejects_credentials: bool, now: Time
     seen.started = seen.started.min(now);
     seen.in_doubt = found.in_doubt;
     if now.since(seen.log.end()) > MAX_GAP {
-        seen.log.observe(Some(Trouble::Unobserved), now, now);
+        seen.log.observe(Some(Trouble::Unobserved), now);
         return;
     }
 
     let has_trouble = rejects_credentials || !found.failing.is_empty();
-    let trouble = (has_trouble && !is_planted(Bug::UnrecordedQuorumLoss)).then(|| Trouble::NoQuorum {
+    if !has_trouble || is_planted(Bug::UnrecordedQuorumLoss) {
+        seen.log.observe(None, now);
+        return;
+    }
+
+    // Groups that have lost their quorum together are found in different samples.
+    for (group, known_for) in &found.failing {
+        let is_recorded = match seen.log.ongoing() {
+            Some(Trouble::NoQuorum { groups, .. }) => groups.contains(group),
+            Some(Trouble::Unobserved) | None => false,
+        };
+        if !is_recorded {
+            seen.log.backdate(*group, round_up(now.minus(*known_for)));
+        }
+    }
+
+    let trouble = Trouble::NoQuorum {
         groups: BTreeSet::from_iter(found.failing.keys().copied()),
         management: rejects_credentials,
-    });
-    let known_for = found.failing.values().min().copied().unwrap_or_default();
-    seen.log.observe(trouble, now.minus(known_for), now);
+    };
+    seen.log.observe(Some(trouble), now);
+}
+
+/// Rounds `onset` up to a quarter of a second, so that groups which fail together share an incident.
+const fn round_up(onset: Timestamp) -> Timestamp {
+    let millis = onset.as_millis();
+    Timestamp::from_millis(millis + (-millis).rem_euclid(250))
 }
 
 #[cfg(test)]
@@ -302,6 +323,34 @@ mod tests {
     }
 
     #[test]
+    fn each_group_is_dated_back_to_its_own_last_contact() {
+        let second = |number: u64| START.plus(Duration::from_secs(number));
+
+        // The group 1 is silent from 2 s and found at 8 s. The others are found a second later.
+        let mut seen = Seen::new(START);
+        for now in 1..=10 {
+            let mut found = Quorums::default();
+            for (group, silent_from, found_at) in [(1, 2, 8), (2, 1, 9), (3, 5, 9)] {
+                if now >= found_at {
+                    found.failing.insert(group, Duration::from_secs(now - silent_from));
+                }
+            }
+            sample(&mut seen, &found, false, second(now));
+        }
+
+        for (group, expected) in [(1, vec![8.0]), (2, vec![9.0]), (3, vec![5.0]), (4, vec![])] {
+            let situation = Situation {
+                service: Service::Up { cluster: "eu".into() },
+                group: Some(group),
+                log: String::new(),
+            };
+            let report = AvailabilityRecordSpec::new("uid".into(), situation, START).into_report(&seen.log, second(10));
+            let outages = Vec::from_iter(report.outages.iter().map(|outage| outage.seconds));
+            assert_eq!(outages, expected, "group {group}");
+        }
+    }
+
+    #[test]
     fn stored_log_does_not_cover_a_silence_that_may_become_an_incident() {
         let states = [replica(true, 0), replica(true, 500), replica(true, 1000)];
         let last_contact = START.plus(Duration::from_millis(500));
@@ -329,7 +378,7 @@ mod tests {
             let mut fixture = Fixture::new();
             fixture.cache.registry = registry.map(|group| (group, "eu".to_owned()));
             let mut stored = IncidentLogSpec::new(START);
-            stored.observe(None, second(10), second(10));
+            stored.observe(None, second(10));
 
             let mut seen = Seen::new(second(started));
             for number in 60..=70 {

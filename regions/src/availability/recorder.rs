@@ -345,7 +345,7 @@ mod tests {
         for _ in 0..incidents {
             for trouble in [Some(trouble.clone()), None] {
                 let now = log.end().plus(Duration::from_secs(1));
-                log.observe(trouble, now, now);
+                log.observe(trouble, now);
             }
         }
         log

@@ -85,17 +85,42 @@ impl IncidentLogSpec {
         self.incidents.iter().filter(|incident| incident.end > time).count()
     }
 
-    /// Records what has been wrong since the last observation. If trouble has just appeared, `onset` is the time at
-    /// which it is known to have begun.
-    pub fn observe(&mut self, trouble: Option<Trouble>, onset: Timestamp, now: Timestamp) {
+    /// Records what has been wrong since the last observation.
+    pub fn observe(&mut self, trouble: Option<Trouble>, now: Timestamp) {
         self.rewind(now);
 
         if let Some(trouble) = trouble {
-            let earliest = self.incidents.last().map_or(self.start, |last| last.end);
-            self.push(onset.min(self.end).max(earliest), now, trouble);
+            self.push(self.end, now, trouble);
         }
         self.end = now;
         self.trim();
+    }
+
+    /// Records that `group` has had no quorum from `onset` to the end of the log, beside what else was wrong. Time that
+    /// is unobserved stays so.
+    pub fn backdate(&mut self, group: u32, onset: Timestamp) {
+        let with_group = |trouble: Option<&Trouble>| {
+            let mut trouble = trouble.cloned().unwrap_or(Trouble::NoQuorum {
+                groups: BTreeSet::new(),
+                management: false,
+            });
+            if let Trouble::NoQuorum { groups, .. } = &mut trouble {
+                groups.insert(group);
+            }
+            trouble
+        };
+
+        let known = self.clone();
+        self.rewind(onset.max(self.start));
+
+        for incident in &known.incidents {
+            let start = incident.start.max(self.end);
+            let end = incident.end.max(self.end);
+            self.push(self.end, start, with_group(None));
+            self.push(start, end, with_group(Some(&incident.trouble)));
+            self.end = end;
+        }
+        self.observe(Some(with_group(None)), known.end);
     }
 
     /// Appends the part of `own` that is later than this log. The time that neither covers becomes unobserved.

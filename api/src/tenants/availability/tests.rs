@@ -27,7 +27,7 @@ fn log(timeline: &str) -> IncidentLogSpec {
                 management: sign == 'm',
             }),
         };
-        log.observe(trouble, at(second), at(second));
+        log.observe(trouble, at(second));
     }
     log
 }
@@ -150,10 +150,17 @@ fn next_writer_adds_only_what_the_stored_log_lacks() {
 }
 
 #[test]
-fn incident_is_dated_to_its_onset_but_overlaps_no_other() {
-    for (before, onset, expected) in [("....", 2, "..111"), (".2..", 0, ".2111"), ("...1", 0, "...11")] {
+fn group_is_dated_back_to_its_onset_but_not_into_unobserved_time() {
+    for (before, onset, expected) in [
+        ("....", 2, "..11"),
+        (".1..", 0, "1111"),
+        (".?..", 0, "1?11"),
+        ("?...", 2, "?.11"),
+        ("  ..", 0, "  11"),
+        ("....", 5, "...."),
+    ] {
         let mut observed = log(before);
-        observed.observe(log("1").ongoing().cloned(), at(onset), at(5));
+        observed.backdate(1, at(onset));
         assert_eq!(observed, log(expected), "{before}");
     }
 }
@@ -188,7 +195,7 @@ fn totals_include_the_outages_that_are_no_longer_listed() {
 #[test]
 fn outage_is_divided_between_months_and_counted_where_it_began() {
     let mut log = IncidentLogSpec::new(at(0));
-    log.observe(None, at(0), at(800 * DAY));
+    log.observe(None, at(800 * DAY));
 
     let mut record = new_record();
     for (sign, second) in [('h', 31 * DAY - 1), ('u', 31 * DAY + 2)] {

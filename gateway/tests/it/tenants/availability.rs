@@ -32,7 +32,7 @@ async fn only_a_reader_of_the_tenant_gets_its_own_outages() {
     };
     let mut log = IncidentLogSpec::new(ago(600));
     for (trouble, until) in [(None, ago(500)), (Some(no_quorum), ago(480)), (None, ago(300))] {
-        log.observe(trouble, until, until);
+        log.observe(trouble, until);
     }
     fixture.put(&INCIDENT_LOGS, "", "management", json!(log)).await;
 
