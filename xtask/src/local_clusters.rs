@@ -120,6 +120,8 @@ impl LocalClusters {
             let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
             if !text.contains("agent_values") {
                 step.run(self.command(hanse).arg("down"))?;
+                let url = url_for_pods(&text).with_context(|| format!("read {}", path.display()))?;
+                let values = format!("{values}url = \"{url}\"\n");
                 let file = fs::File::options().append(true).open(&path);
                 file.and_then(|mut file| file.write_all(values.as_bytes()))
                     .with_context(|| format!("write {}", path.display()))?;
@@ -156,6 +158,22 @@ impl LocalClusters {
     }
 }
 
+/// Returns the URL at which pods reach the server with the configuration `config`. In a pod, 127.0.0.1 is the pod
+/// itself, so a load balancer at that address is bypassed.
+fn url_for_pods(config: &str) -> Result<String> {
+    let config: toml::Table = toml::from_str(config)?;
+    let gateway = |key: &str| {
+        let value = config.get("gateway").and_then(|section| section.get(key)?.as_str());
+        value.with_context(|| format!("gateway.{key} is missing"))
+    };
+
+    let external = gateway("external_url")?;
+    if external.starts_with("https://127.0.0.1:") {
+        return Ok(format!("https://{}", gateway("listen")?));
+    }
+    Ok(external.to_owned())
+}
+
 /// Links the images, and copies the charts, because users and tests add their own to the repository.
 fn copy_packages(cached: &Path, shared: &Path) -> Result<()> {
     fs::create_dir_all(shared.join("images"))?;
@@ -185,4 +203,20 @@ pub(crate) fn parse_name(name: &str) -> Result<String> {
         "use lowercase letters, digits and hyphens, as in prod-us"
     );
     Ok(name.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pods_do_not_dial_their_own_loopback_address() {
+        for (listen, external, expected) in [
+            ("127.0.1.1:8443", "https://127.0.0.1:8443", "https://127.0.1.1:8443"),
+            ("127.7.1.1:8443", "https://127.7.0.1:8443", "https://127.7.0.1:8443"),
+        ] {
+            let config = format!("[gateway]\nlisten = '{listen}'\nexternal_url = '{external}'");
+            assert_eq!(url_for_pods(&config).unwrap(), expected);
+        }
+    }
 }
