@@ -341,7 +341,7 @@ impl Store for FaultyStore {
     }
 
     fn has_leader(&self) -> bool {
-        *self.link.borrow() != LinkState::Partitioned
+        *self.link.borrow() != LinkState::Partitioned && self.inner.has_leader()
     }
 
     fn staleness(&self) -> Duration {
