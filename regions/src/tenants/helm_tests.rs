@@ -314,6 +314,8 @@ fn adopted_tenant_keeps_its_release_and_its_versions_until_it_is_deleted() {
             json!({ "chart": { "version": "0.30.1" }, "values": values })
         );
         assert!(check_move(&fixture, "b").unwrap_err().contains("cannot move"));
+        let has_run = hanse_api::tenants::deletion::retention::has_run;
+        assert!(!has_run(&demo(&fixture)), "it must not be retained yet");
 
         edit(&mut fixture, |tenant| {
             tenant.status.helm.as_mut().unwrap().applied = Some(listed.config.clone());

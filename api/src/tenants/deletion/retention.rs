@@ -32,8 +32,17 @@ pub fn record_name(name: &str, uid: &str) -> String {
 }
 
 /// Returns true if the control plane of a tenant cluster has ever run, so that it may have data.
-pub const fn has_run(vci: &VirtualClusterInstance) -> bool {
-    !vci.status.kubernetes_version.is_empty() || vci.status.deletion.restores > 0
+///
+/// An adoption has its version from the start, but has run only once it has completed. If one that has failed were
+/// retained, a member could undelete it, and so adopt the namespace without an administrator.
+pub fn has_run(vci: &VirtualClusterInstance) -> bool {
+    let status = &vci.status;
+    let has_served = if vci.spec.adoption.is_some() {
+        status.helm.as_ref().is_some_and(|release| release.applied.is_some())
+    } else {
+        !status.kubernetes_version.is_empty()
+    };
+    has_served || status.deletion.restores > 0
 }
 
 /// Returns the tenant cluster as which a key space without one is retained. `release` is what its host has installed.
