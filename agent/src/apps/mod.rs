@@ -164,6 +164,9 @@ impl Runner {
                 tracing::warn!(app = grant.task.name, %error, "cannot delete the role binding of a script");
                 continue;
             }
+            if let Err(error) = Box::pin(attempt.stop()).await {
+                tracing::warn!(app = grant.task.name, %error, "cannot stop a script; it ends at its timeout");
+            }
             grants.remove(grant).await?;
         }
         Ok(found.len())

@@ -65,6 +65,18 @@ impl Attempt<'_> {
         self.send(Method::DELETE, &self.run.binding_path()).await.map(drop)
     }
 
+    /// Deletes the Job if the script is still running. It is a hook, which helm does not uninstall.
+    pub(super) async fn stop(&self) -> Result<(), BoxError> {
+        let phase = self.pod().await?.and_then(|pod| pod.status?.phase);
+        if phase.as_deref() != Some("Running") {
+            return Ok(());
+        }
+
+        let jobs = format!("/apis/batch/v1/namespaces/{}/jobs", self.run.namespace);
+        let path = format!("{jobs}/{}?propagationPolicy=Background", self.run.job_name());
+        self.send(Method::DELETE, &path).await.map(drop)
+    }
+
     async fn pod(&self) -> Result<Option<Pod>, BoxError> {
         let path = format!("{}?limit=1&labelSelector={}", self.pods_path(), self.run.pod_selector());
         let Some(body) = self.send(Method::GET, &path).await? else {

@@ -212,7 +212,13 @@ fn script_runs_as_a_job_and_keeps_no_role() -> Result<()> {
     member.run("kubectl get rolebindings -o name > bindings; ! grep hanse:script bindings")?;
 
     apply("echo escalated", "system:node")?;
-    member.wait_for("hanse app get setup -p NAME | grep Forbidden")
+    member.wait_for("hanse app get setup -p NAME | grep Forbidden")?;
+
+    // The script would run until its timeout, which is longer than the wait for its Job.
+    apply("sleep 3000", "")?;
+    member.wait_for("kubectl get pods | grep Running")?;
+    member.run("hanse app delete setup -p NAME --yes")?;
+    member.wait_for("kubectl get jobs -o name > jobs; ! grep setup-script jobs")
 }
 
 #[test]
