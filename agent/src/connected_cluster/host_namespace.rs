@@ -280,8 +280,8 @@ pub fn deletion_blockers(namespace: &Namespace) -> String {
 pub enum NamespaceError {
     /// The namespace has another owner, or none.
     #[error(
-        "namespace {0} already exists in the connected cluster and was not created for this instance; delete that \
-         namespace, or use another name"
+        "namespace {0} already exists in the connected cluster and was not created for this instance; delete this \
+         instance, which leaves the namespace alone, and adopt the namespace or use another name"
     )]
     Foreign(String),
     /// The namespace is being deleted.
