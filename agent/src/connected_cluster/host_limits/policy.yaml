@@ -1,5 +1,5 @@
 # The spec of the ValidatingAdmissionPolicy for vClusters and spaces. `policy.rs` adds the namespace selector, and the
-# variables max_grace, other_devices and one for each list of `AllowList`.
+# variables max_grace, other_devices, nested_names and one for each list of `AllowList`.
 #
 # An update is checked only for what it adds, so that older objects can still be changed and deleted.
 failurePolicy: Fail
@@ -75,6 +75,8 @@ variables:
       'cni.projectcalico.org/floating', 'cni.projectcalico.org/allowed', 'iam.amazonaws.com/', 'external-dns.',
       'nfs.io/', 'trident.netapp.io/import'].exists(prefix, key.startsWith(prefix))) &&
       !variables.annotations.exists(allowed, key == allowed || allowed.endsWith('/') && key.startsWith(allowed)))
+  - name: foreignPrefixes
+    expression: "request.namespace in variables.nested_names ? variables.nested_names[request.namespace] : dyn([])"
   - name: deletionGraces
     expression: >-
       request.kind.kind == 'Pod' && request.operation == 'DELETE' && has(request.options.gracePeriodSeconds) ?
@@ -215,6 +217,15 @@ validations:
       variables.new.spec.?tls.orValue([]).map(tls, dyn(tls.?hosts.orValue([])))).all(hosts, hosts.all(host,
       variables.ingress_domains.exists(d, d != '' &&
       ('.' + host).endsWith('.' + d.replace('{namespace}', request.namespace)))))
+  - messageExpression: >-
+      'the Service of an Ingress must not begin with [' + variables.foreignPrefixes.map(p, string(p)).join(', ') +
+      '], like those of another namespace; rename it'
+    expression: >-
+      variables.kind != 'Ingress' || variables.new.spec == variables.old.?spec.orValue({}) ||
+      variables.foreignPrefixes.all(prefix, variables.new.spec.?rules.orValue([]).all(rule,
+      rule.?http.?paths.orValue([]).all(path, !has(path.backend.service) ||
+      !((string(path.backend.service.name) + '-' + string(path.backend.service.?port.?name.orValue('')))
+      .split('-').filter(word, word != '').join('-') + '-').startsWith(prefix))))
   - messageExpression: >-
       'spec.storageClassName must be one of [' + variables.storage_classes.map(c, string(c)).join(', ') +
       "]; ask the cluster's administrator for others"
