@@ -1,13 +1,15 @@
 //! What a namespace contains, as far as that decides whether it can be adopted.
 
+use super::host_access::host_access;
 use super::vcluster::{self, Release};
-use super::{AdoptionError, bindings, list};
+use super::{AdoptionError, bindings, list, path};
+use crate::connected_cluster::host_limits::ACTIVE_PODS;
 use crate::connected_cluster::host_namespace;
 use crate::external::SERVICE_SELECTOR;
 use hanse_api::tenants::host_namespace::is_system_namespace;
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_k8s::{ApiClient, ApiError, Selection};
-use k8s_openapi::api::core::v1::{Namespace, Service};
+use k8s_openapi::api::core::v1::{Namespace, Pod, Service};
 use kube::ResourceExt as _;
 
 /// Start of the entries of [`Findings::privileged_bindings`] that the chart of an agent creates.
@@ -18,6 +20,8 @@ pub(super) struct Findings {
     pub(super) namespace: Namespace,
     /// The bindings that give its service accounts rights beyond it.
     pub(super) privileged_bindings: Vec<String>,
+    /// The name of a pod that reaches its node, and by what means.
+    privileged_pod: Option<(String, &'static str)>,
     /// Its vCluster with the Kubernetes version, or why that cannot be adopted. `None` if it has no vCluster.
     pub(super) vcluster: Option<Result<(Release, Version), String>>,
 }
@@ -28,6 +32,7 @@ impl Findings {
         let mut findings = Self {
             namespace,
             privileged_bindings: Vec::new(),
+            privileged_pod: None,
             vcluster: None,
         };
         // The contents of another owner's namespace must not choose the agent's peers.
@@ -36,6 +41,12 @@ impl Findings {
         }
 
         findings.privileged_bindings = bindings::privileged(api, &name).await?;
+
+        let pods = Selection::<Pod>::at(format!("{}/pods?{ACTIVE_PODS}", path(&name)));
+        let privileged = list(api, pods, 1, |pod| host_access(pod).is_some()).await?;
+        findings.privileged_pod = privileged
+            .first()
+            .and_then(|pod| Some((pod.name_any(), host_access(pod)?)));
 
         let services = Selection::<Service>::of(Some(&name)).labels(SERVICE_SELECTOR);
         let is_main = |service: &Service| service.labels().get("release") == Some(&service.name_any());
@@ -67,8 +78,14 @@ impl Findings {
         }
         if host_namespace::owner_uid(&self.namespace).is_some() {
             let problem = "it belongs to a tenant cluster or a space; if that is gone, remove the namespace's labels \
-                           hanse.dev/owner-*";
+                           hanse.dev/owner-*, and its ResourceQuotas and RoleBindings that begin with hanse-";
             blockers.push(problem.to_owned());
+        }
+        if let Some((pod, means)) = &self.privileged_pod {
+            blockers.push(format!(
+                "the pod {pod} has {means}, so the project's members could reach the node and the pods of others \
+                 through it; move it to another namespace, or remove that"
+            ));
         }
 
         match (&self.vcluster, self.privileged_bindings.first()) {

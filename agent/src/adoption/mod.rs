@@ -5,12 +5,14 @@
 //!
 //! - `findings`: reads the namespace, and says what blocks its adoption.
 //! - `bindings`: finds the rights that its service accounts have beyond it.
+//! - `host_access`: finds the pods that reach their node.
 //! - `vcluster`: reads the release and the credentials of the vCluster in it.
 //! - `plan`: the dry run.
 //! - `trial`: asks the cluster which pods it would reject.
 
 mod bindings;
 mod findings;
+mod host_access;
 mod plan;
 #[cfg(test)]
 mod tests;

@@ -122,6 +122,13 @@ fn general_warnings(namespace: &Namespace, pods: &[Pod], verdicts: &Verdicts) ->
                     its agent first";
         warnings.push(text.to_owned());
     }
+    for (key, value) in namespace.annotations() {
+        if key.starts_with("allow.hanse.dev/") {
+            warnings.push(format!(
+                "its annotation {key}={value} relaxes the rules on shared nodes; remove it unless you have set it"
+            ));
+        }
+    }
     if pods.len() == MAX_PODS {
         warnings.push(format!("only the first {MAX_PODS} pods were checked"));
     }
@@ -189,7 +196,8 @@ fn changes(namespace: &Namespace, kind: OwnerKind, config: &LimitsConfig) -> Vec
         changes.push("new pods must meet the baseline Pod Security Standard");
     }
     if config.admission_policy {
-        changes.push("new and changed objects must follow the rules on shared nodes");
+        changes.push("new and changed objects must follow the rules on shared nodes, which limit their number");
+        changes.push("a new or changed Ingress needs a domain that the cluster's administrator has allowed");
     }
 
     if kind == OwnerKind::Space {

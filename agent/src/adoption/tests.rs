@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::config::LimitsConfig;
+use crate::connected_cluster::host_limits::await_policy;
 use crate::connected_cluster::host_namespace::OwnerKind;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -23,6 +24,8 @@ const OWNER: Owner<'static> = Owner {
 #[tokio::test]
 async fn namespaces_are_planned_adopted_and_released() {
     let server = ApiServer::start().await;
+    // This runs first, because a change of the policy takes effect with a delay.
+    Box::pin(ingress_cannot_name_the_backend_of_another_namespace(&server.api)).await;
     Box::pin(plan_lists_rejected_pods_and_changes_nothing(&server.api)).await;
     Box::pin(release_undoes_an_adoption(&server.api)).await;
     Box::pin(release_restores_what_a_template_has_replaced(&server.api)).await;
@@ -71,11 +74,48 @@ async fn assert_refused(claim: Claim<'_>, expected: &str) {
     assert_eq!(metadata(claim.api, claim.namespace).await, before);
 }
 
+async fn ingress_cannot_name_the_backend_of_another_namespace(api: &ApiClient) {
+    let adoption = create(api, "crew", json!({})).await;
+    create(api, "crew-a-b", json!({})).await;
+    let domains = json!({"metadata": {"annotations": {"allow.hanse.dev/ingress_domains": "own.test"}}});
+    api.merge(&path("crew"), &domains).await.unwrap();
+    assert!(plan_for(api, "crew").await.warnings.concat().contains("own.test"));
+
+    let claim = claim(api, "crew", &adoption);
+    claim.commit(&claim.check().await.unwrap().unwrap()).await.unwrap();
+    let config = LimitsConfig::default();
+    Box::pin(await_policy(api, "eu", &config, &path("crew"))).await.unwrap();
+
+    for (service, port, is_allowed) in [
+        ("web", json!({"number": 80}), true),
+        ("a-blog", json!({"number": 80}), true),
+        ("a-b-web", json!({"number": 80}), false),
+        ("a--b-web", json!({"number": 80}), false),
+        ("a", json!({"name": "b-web-80"}), false),
+    ] {
+        let backend = json!({"service": {"name": service, "port": port}});
+        let http = json!({"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]});
+        let ingress = json!({"metadata": {"name": "a"}, "spec": {"rules": [{"host": "own.test", "http": http}]}});
+        let collection = "/apis/networking.k8s.io/v1/namespaces/crew/ingresses?dryRun=All";
+
+        let refusal = api
+            .create(collection, &ingress)
+            .await
+            .err()
+            .map(|error| error.to_string());
+        let is_confusable = refusal.as_ref().map(|message| message.contains("must not begin with"));
+        assert_eq!(is_confusable, (!is_allowed).then_some(true), "{service}: {refusal:?}");
+    }
+}
+
 async fn plan_lists_rejected_pods_and_changes_nothing(api: &ApiClient) {
     let adoption = create(api, "shop", json!({})).await;
     for (name, mut spec) in [
         ("fine", json!({"nodeName": "node-1"})),
-        ("host", json!({"hostPID": true})),
+        (
+            "host",
+            json!({"securityContext": {"seccompProfile": {"type": "Unconfined"}}}),
+        ),
         ("slow", json!({"terminationGracePeriodSeconds": 999_999})),
     ] {
         spec["containers"] = json!([{"name": "a", "image": "a"}]);
@@ -92,7 +132,7 @@ async fn plan_lists_rejected_pods_and_changes_nothing(api: &ApiClient) {
     let [host, slow] = plan.rejected_pods.as_slice() else {
         panic!("{plan:?}");
     };
-    assert!(host.name == "host" && host.reason.contains("hostPID"), "{host:?}");
+    assert!(host.name == "host" && host.reason.contains("seccomp"), "{host:?}");
     assert!(
         slow.name == "slow" && slow.reason.starts_with("terminationGrace"),
         "{slow:?}"
@@ -100,6 +140,11 @@ async fn plan_lists_rejected_pods_and_changes_nothing(api: &ApiClient) {
 
     assert_eq!(metadata(api, "shop").await, before);
     assert!(metadata(api, "hanse-adoption-shop").await["deletionTimestamp"].is_string());
+
+    let spec = json!({"hostPID": true, "containers": [{"name": "a", "image": "a"}]});
+    let pod = json!({"metadata": {"name": "logs"}, "spec": spec});
+    api.create("/api/v1/namespaces/shop/pods", &pod).await.unwrap();
+    assert_refused(claim(api, "shop", &adoption), "could reach the node").await;
 }
 
 async fn release_undoes_an_adoption(api: &ApiClient) {

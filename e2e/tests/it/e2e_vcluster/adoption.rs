@@ -138,7 +138,11 @@ spec:
     fixture.defer("kubectl -n p-default delete vci stale --ignore-not-found");
     fixture.apply(hanse_e2e::MANAGEMENT, &stale)?;
     fixture.wait_for("hanse get stale | grep 'does not match spec.adoption'")?;
-    fixture.hanse("delete stale --purge --yes").map(drop)
+    fixture.run("hanse sleep stale --yes --no-wait; hanse delete stale --yes")?;
+    fixture.wait_for("! hanse get stale")?;
+
+    // An undelete needs no administrator, so it must not try the adoption again.
+    ensure_fails(fixture.hanse("undelete stale"), "stale").map(drop)
 }
 
 #[test]
@@ -254,7 +258,8 @@ fn namespace_is_adopted_and_released_as_the_migration_guide_says() -> Result<()>
     let first_page = page(&fixture, &host)?;
 
     let adopt = format!("hanse space adopt tools --cluster {CLUSTER} --namespace team-b");
-    let overrides = r#"{"spec": {"hostPID": true, "terminationGracePeriodSeconds": 1}}"#;
+    let overrides = r#"{"spec": {"securityContext": {"seccompProfile": {"type": "Unconfined"}},
+        "terminationGracePeriodSeconds": 1}}"#;
     fixture.run(&format!(
         "{host} run debug --image {BUSYBOX} --overrides '{overrides}' --command -- sleep 600
          {adopt} --dry-run | grep 'debug: violates PodSecurity'"
