@@ -230,6 +230,19 @@ async fn create_role(fixture: &Fixture, name: &str, rules: Value, labels: Value)
 }
 
 #[tokio::test]
+async fn only_another_administrator_can_remove_the_group_of_administrators() {
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
+    let exported = json!({ "spec": { "groups": ["system:masters"] } });
+
+    let status = admin.merge(&format!("{API}/users/admin"), &exported).await.fails(403);
+    assert!(status.to_string().contains("another administrator"), "{status}");
+
+    fixture.user("second", &[GROUP_ADMINS]).await;
+    admin.merge(&format!("{API}/users/second"), &exported).await.ok();
+}
+
+#[tokio::test]
 async fn privilege_escalation_is_rejected() {
     let fixture = Fixture::start().await;
     let bob = fixture.bob();

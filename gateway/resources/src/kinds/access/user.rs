@@ -11,7 +11,9 @@ use crate::columns::{Column, cell, column};
 use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::access::user::{self, MANAGEMENT_ADMIN};
-use hanse_api::access::{IdentityCheck, IdentityStatus, Owner, Principal, RoleName, User, UserSpec, UserStatus};
+use hanse_api::access::{
+    GROUP_ADMINS, IdentityCheck, IdentityStatus, Owner, Principal, RoleName, User, UserSpec, UserStatus,
+};
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, USERS};
 use hanse_api::meta::Object;
 use hanse_api::meta::ObjectMeta;
@@ -103,10 +105,22 @@ impl TypedKind for Users {
         })
     }
 
-    /// Prevents escalation: callers may assign only groups that they belong to, and roles that they may bind.
+    /// Prevents escalation: callers may assign only groups that they belong to, and roles that they may bind. It
+    /// also keeps administrators from locking themselves out.
     async fn admit_change(authz: AuthzContext<'_>, change: Change<'_, Self::Object>) -> ApiResult<()> {
         let before = &change.old.spec;
         let after = &change.new.spec;
+
+        let is_own = change.old.name() == authz.principal.user;
+        if is_own && has_admin_group(before) && !has_admin_group(after) {
+            let message = format!(
+                "User {:?} cannot remove the group {GROUP_ADMINS:?} from their own user, because that could lock them \
+                 out; keep it in spec.groups, leave this user out of the manifest, or let another administrator \
+                 remove it",
+                authz.principal.user
+            );
+            return Err(Box::new(Status::new(Reason::Forbidden, message)));
+        }
 
         let groups = added(&before.groups, &after.groups).into_iter();
         for group in groups.chain(added(&before.sso_groups, &after.sso_groups)) {
@@ -141,6 +155,10 @@ impl TypedKind for Users {
             object["status"] = json!(UserStatus { teams, identities });
         }
     }
+}
+
+fn has_admin_group(spec: &UserSpec) -> bool {
+    spec.groups.iter().any(|group| group == GROUP_ADMINS)
 }
 
 /// Returns the state of the accounts with which the user who has this UID has logged in. It is omitted if it cannot be
