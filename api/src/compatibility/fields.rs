@@ -509,6 +509,12 @@ pub fn findings(kind: &KindName, object: &Value) -> Vec<Finding> {
         entries.retain(|(_, entry)| entry["kind"] == WORKSPACE_TEMPLATE);
         let finding = |(path, _)| Finding::new(path, Harmless, "there are no templates of this kind");
         findings.extend(entries.into_iter().map(finding));
+    } else if *kind == kinds::USERS {
+        let mut groups = select(object, "spec.groups[]");
+        groups.retain(|(_, group)| group.as_str() == Some("system:masters"));
+        let reason = "system:masters gives no rights; to make an administrator, add loft-management-admin to \
+                      spec.clusterRoles";
+        findings.extend(groups.into_iter().map(|(path, _)| Finding::new(path, Lost, reason)));
     } else if *kind == kinds::SHARED_SECRETS {
         let key = vault::ANNOTATION_PATH;
         if !is_unset(&object["metadata"]["annotations"][key]) {
@@ -608,6 +614,11 @@ mod tests {
                 &kinds::APPS,
                 json!({ "timeout": "15m", "versions": [{ "timeout": "1h" }] }),
                 vec![("spec.versions[0].timeout", Lost)],
+            ),
+            (
+                &kinds::USERS,
+                json!({ "groups": ["devs", "system:masters"] }),
+                vec![("spec.groups[1]", Lost)],
             ),
             (&kinds::CLUSTER_ROLE_TEMPLATES, json!({ "clusters": ["*"] }), vec![]),
             (
