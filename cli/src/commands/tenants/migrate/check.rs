@@ -151,6 +151,21 @@ fn check_access_key(object: &Value) -> Report {
     report
 }
 
+/// Returns the step for an instance that names its host namespace, which in an export already exists.
+fn adoption_step(instance: &VirtualClusterInstance) -> Option<String> {
+    if instance.spec.cluster_ref.namespace.is_empty() || instance.spec.adoption.is_some() {
+        return None;
+    }
+
+    let command = match InstanceKind::of(instance) {
+        InstanceKind::Tenant => "hanse tenant adopt",
+        InstanceKind::Space => "hanse space adopt",
+    };
+    Some(format!(
+        "if the namespace in spec.clusterRef.namespace exists, adopt it with `{command}` instead of applying this"
+    ))
+}
+
 impl Checker<'_> {
     fn document(&self, Document { file, content }: &Document) -> Checked {
         let object = content.as_ref().unwrap_or(&Value::Null);
@@ -425,6 +440,7 @@ impl Checker<'_> {
         }));
         if kind == InstanceKind::Space {
             report.reject(validation::validate_space(None, &instance));
+            report.steps.extend(adoption_step(&instance));
             return report;
         }
 
@@ -433,10 +449,12 @@ impl Checker<'_> {
             return report;
         }
 
+        let adoption = adoption_step(&instance);
         let problem = trial::place(&mut instance, &self.installation.hosts);
         report.reject(config.errors.iter().cloned().map(in_definition));
         if instance.status.helm.is_some() {
             report.reject(validation::validate_release(&instance, DEFAULT_CHART_VERSION));
+            report.steps.extend(adoption);
         }
         if let Some((reason, remedy)) = problem.filter(|_| report.findings.is_empty()) {
             let message = format!("no host could start it, because {reason}; {remedy}");

@@ -214,3 +214,19 @@ fn project_without_node_types_is_reported_if_there_is_a_provider() {
         assert_eq!(checked[0].impact, expected, "{spec}");
     }
 }
+
+#[test]
+fn instance_that_names_its_namespace_may_have_to_adopt_it() {
+    for (kind, namespace, needs_step) in [
+        ("SpaceInstance", "team-a", true),
+        ("SpaceInstance", "", false),
+        ("VirtualClusterInstance", "team-a", true),
+        ("VirtualClusterInstance", "", false),
+    ] {
+        let spec = json!({ "clusterRef": { "cluster": "eu", "namespace": namespace } });
+        let checked = check_all(&[object(kind, &spec)]);
+
+        let steps = checked[0].report.steps.concat();
+        assert_eq!(steps.contains("adopt it"), needs_step, "{checked:?}");
+    }
+}
