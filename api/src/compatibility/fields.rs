@@ -5,7 +5,8 @@
 
 use super::finding::{Finding, Impact};
 use crate::access::project::WORKSPACE_TEMPLATE;
-use crate::access::vault;
+use crate::access::user::MANAGEMENT_ADMIN;
+use crate::access::{PROJECT_ADMIN, PROJECT_USER, PROJECT_VIEWER, canonical_role_name, vault};
 use crate::apps::validation::long_timeout;
 use crate::kinds::{self, KindName};
 use crate::meta::preserved_field;
@@ -527,8 +528,20 @@ pub fn findings(kind: &KindName, object: &Value) -> Vec<Finding> {
             let reason = "a management role applies only to the management API";
             findings.push(Finding::new("spec.clusters", Harmless, reason));
         }
+        findings.extend(built_in_role_finding(object));
     }
     findings
+}
+
+/// Reports a ClusterRoleTemplate whose name stands for a built-in role, because that role takes precedence.
+fn built_in_role_finding(role: &Value) -> Option<Finding> {
+    let name = role["metadata"]["name"].as_str()?;
+    let is_built_in = [MANAGEMENT_ADMIN, PROJECT_ADMIN, PROJECT_USER, PROJECT_VIEWER].contains(&name);
+    let is_alias = canonical_role_name(name) != name;
+
+    let reason = "a built-in role has this name, and its rules cannot change; leave this object out, or give it \
+                  another name and assign that role";
+    (is_built_in || is_alias).then(|| Finding::new("spec.clusterRoleTemplate", Lost, reason))
 }
 
 /// Returns the properties of a provider and of its types that nothing reads. Each is named only once.
@@ -653,6 +666,20 @@ mod tests {
                 Vec::from_iter(found.iter().map(|f| (f.field.as_str(), f.impact))),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn role_with_a_built_in_name_is_lost() {
+        for (name, expected) in [
+            (PROJECT_USER, Some(Lost)),
+            (MANAGEMENT_ADMIN, Some(Lost)),
+            ("loft-cluster-space-admin", Some(Lost)),
+            ("auditor", None),
+        ] {
+            let role = json!({ "metadata": { "name": name }, "spec": {} });
+            let found = findings(&kinds::CLUSTER_ROLE_TEMPLATES, &role);
+            assert_eq!(found.first().map(|finding| finding.impact), expected, "{name}");
         }
     }
 
