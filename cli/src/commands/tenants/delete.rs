@@ -1,5 +1,6 @@
 //! `hanse delete`: deletes a tenant cluster and its kubeconfig contexts.
 
+use super::deletion::{manual_release, release_warning};
 use super::selection::SelectionArgs;
 use super::undelete;
 use crate::app::App;
@@ -16,6 +17,7 @@ use clap::Args;
 use hanse_api::ObjectMeta;
 use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
+use hanse_api::tenants::adoption::is_released_by_deletion;
 use hanse_api::tenants::deletion::retention::record_name;
 use hanse_api::tenants::{DeletedVirtualCluster, VirtualClusterInstance};
 use hanse_local::error::{Error, ErrorClass, Result};
@@ -67,7 +69,7 @@ async fn delete_one(app: &App, args: &DeleteArgs, instance: Instance<'_>) -> Res
     }
     if !args.confirm.yes {
         args.confirm
-            .ask(app, &warning(instance, args).await?, "tenant cluster", name)?;
+            .ask(app, &warning(instance, args, &vci).await?, "tenant cluster", name)?;
     }
 
     let notes = delete_instance(app, instance, args, &vci).await?;
@@ -80,6 +82,10 @@ async fn delete_one(app: &App, args: &DeleteArgs, instance: Instance<'_>) -> Res
     for note in &notes {
         app.output.note(note);
     }
+    if args.force && is_released_by_deletion(&vci) {
+        app.output.note(&manual_release(&vci.spec.cluster_ref.namespace));
+    }
+
     let outcome = if args.purge {
         "purged"
     } else if args.no_wait {
@@ -114,7 +120,7 @@ async fn purge_deleted(app: &App, args: &DeleteArgs, instance: Instance<'_>, not
 }
 
 /// Returns what the deletion removes, and whether it can be undone.
-async fn warning(instance: Instance<'_>, args: &DeleteArgs) -> Result<String> {
+async fn warning(instance: Instance<'_>, args: &DeleteArgs, vci: &VirtualClusterInstance) -> Result<String> {
     #[derive(serde::Deserialize)]
     struct Plan {
         losses: Vec<String>,
@@ -127,10 +133,12 @@ async fn warning(instance: Instance<'_>, args: &DeleteArgs) -> Result<String> {
     let plan: Plan = instance.management.fetch(&format!("{object}/deletionplan")).await?;
 
     let with = if plan.losses.is_empty() { "" } else { ", which has:" };
-    let notice = if args.purge {
-        "its data is dropped for good"
+    let notice = if is_released_by_deletion(vci) {
+        release_warning(&vci.spec.cluster_ref.namespace, args.force)
+    } else if args.purge {
+        "its data is dropped for good".to_owned()
     } else {
-        &plan.notice
+        plan.notice
     };
     let removed = with_losses(
         &format!("this deletes tenant cluster {project}/{name}{with}"),

@@ -65,3 +65,43 @@ pub(super) fn describe(vci: &VirtualClusterInstance) -> Vec<(&'static str, Strin
     let protected = deletion::protection(&vci.metadata, &config).map(|_| ("Protected", "from deletion".to_owned()));
     automatic.into_iter().chain(protected).collect()
 }
+
+/// Returns what a deletion does to the adopted `namespace`, for the confirmation.
+pub(super) fn release_warning(namespace: &str, is_forced: bool) -> String {
+    if is_forced {
+        return format!(
+            "--force does not wait until the adopted namespace {namespace} is woken and released, so it can keep \
+             Hanse's labels, role bindings and ResourceQuotas, including one that allows no pods"
+        );
+    }
+
+    format!(
+        "the adopted namespace {namespace} is released: it keeps running without Hanse's limits and Pod Security, so \
+         workloads that members have stored there can then start, including privileged ones; review them first"
+    )
+}
+
+/// Returns the commands that release the adopted `namespace` in place of its agent, after a forced deletion.
+pub(super) fn manual_release(namespace: &str) -> String {
+    let delete = format!("kubectl -n {namespace} delete --ignore-not-found");
+    let owner_labels = "hanse.dev/owner-kind- hanse.dev/owner-uid- hanse.dev/owner-cluster-";
+    let lines = [
+        format!("if namespace {namespace} keeps its labels hanse.dev/owner-*, review its workloads and run there:"),
+        format!("kubectl label namespace {namespace} {owner_labels}"),
+        format!("{delete} rolebinding hanse-installer hanse-space-admin hanse-space-edit hanse-space-view"),
+        format!("{delete} resourcequota hanse-objects hanse-pods hanse-space-quota hanse-space-sleep"),
+        format!("{delete} networkpolicy hanse-space-isolation"),
+    ];
+    lines.join("\n  ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_deletion_without_force_promises_the_release() {
+        assert!(release_warning("team-a", false).contains("Pod Security"));
+        assert!(!release_warning("team-a", true).contains("keeps running"));
+    }
+}

@@ -4,7 +4,7 @@ use super::adopt::{AdoptArgs, adopt};
 use super::connect::{ContextOptions, add_context};
 use super::definition::{DefinitionArgs, explain_refusal, parse_assignment};
 use super::delete::remove_tenant_contexts;
-use super::deletion::DeletionArgs;
+use super::deletion::{DeletionArgs, manual_release, release_warning};
 use super::sleep::{annotate, wake_changes};
 use crate::app::App;
 use crate::client::{AnyObject, ManagementClient};
@@ -95,9 +95,10 @@ pub(crate) enum SpaceCommand {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Delete a space with its namespace and everything in it; this cannot be undone
+    /// Delete a space with its namespace and everything in it, or release an adopted namespace
     ///
-    /// An adopted namespace is released instead, unless it was adopted with --delete-with-namespace.
+    /// This cannot be undone. An adopted namespace is released, unless it was adopted with --delete-with-namespace: its
+    /// workloads keep running without Hanse's limits and Pod Security, so review them first.
     Delete(DeleteArgs),
 }
 
@@ -183,7 +184,7 @@ pub(crate) struct ConnectArgs {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     space: SpaceArgs,
-    /// Do not wait for its cluster, where the namespace may remain (administrators only)
+    /// Do not wait for its cluster, where the namespace may remain with its limits (administrators only)
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -354,8 +355,10 @@ async fn delete(app: &App, management: &ManagementClient, args: &DeleteArgs) -> 
     let name = &args.space.name;
     let space = instance.require().await?;
 
-    let warning = if is_released_by_deletion(&space) {
-        format!("this deletes space {name}; its namespace was adopted, so it keeps running without Hanse's limits")
+    let namespace = space.spec.cluster_ref.namespace.as_str();
+    let is_released = is_released_by_deletion(&space);
+    let warning = if is_released {
+        format!("this deletes space {name}; {}", release_warning(namespace, args.force))
     } else {
         format!("this deletes space {name} with all its objects, pods and volumes; it cannot be restored")
     };
@@ -366,9 +369,12 @@ async fn delete(app: &App, management: &ManagementClient, args: &DeleteArgs) -> 
 
     if args.force {
         args.space.remove_finalizer(management).await?;
-        let namespace = space.spec.cluster_ref.namespace.as_str();
-        app.output
-            .note(&format!("namespace {namespace} may remain in its cluster"));
+        let note = if is_released {
+            manual_release(namespace)
+        } else {
+            format!("namespace {namespace} may remain in its cluster")
+        };
+        app.output.note(&note);
     }
     args.space.finish(app, management, Goal::Deleted, &args.wait).await
 }

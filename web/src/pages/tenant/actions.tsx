@@ -63,7 +63,11 @@ export function confirmDeleteTenant(tenant: Tenant, onDeleted?: () => void): voi
 function deletionEffect(tenant: Tenant) {
   const adoption = tenant.spec?.adoption;
   if (adoption && adoption.deletionPolicy !== 'Delete') {
-    return 'Its namespace was adopted, so it is released. Everything in it keeps running, without the limits of Hanse.';
+    return (
+      'Its namespace was adopted, so it is released. Everything in it keeps running, without the limits of Hanse. ' +
+      'Pod Security is lifted too, so workloads that members have stored can then start, including privileged ones. ' +
+      'Review them first.'
+    );
   }
   if (isSpace(tenant)) return 'Its namespace is deleted with everything in it. This cannot be undone.';
   if (isExternal(tenant)) return 'Access through Hanse ends. The vCluster keeps running, with all of its data.';
