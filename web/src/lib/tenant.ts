@@ -68,6 +68,11 @@ export function findCondition(tenant: Tenant, type: string) {
   return tenant.status?.conditions?.find((condition) => condition.type === type);
 }
 
+/** Returns true if it is adopted, and its deletion leaves its namespace running. */
+export function isReleasedByDeletion({ spec }: Tenant): boolean {
+  return Boolean(spec?.adoption) && spec?.adoption?.deletionPolicy !== 'Delete';
+}
+
 /** Returns why the tenant cluster is behind its template, or undefined if it is current. */
 export function outdatedReason(tenant: Tenant): string | undefined {
   const synced = findCondition(tenant, 'TemplateSynced');

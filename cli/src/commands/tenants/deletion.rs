@@ -6,6 +6,7 @@ use crate::output::progress::age;
 use clap::Args;
 use hanse_api::ObjectMeta;
 use hanse_api::kinds::ANNOTATION_NON_DELETABLE;
+use hanse_api::tenants::adoption::is_released_by_deletion;
 use hanse_api::tenants::config::TenantConfig;
 use hanse_api::tenants::deleted::ANNOTATION_DELETE_AFTER;
 use hanse_api::tenants::idle::IdlePolicy;
@@ -61,7 +62,15 @@ impl DeletionArgs {
 pub(super) fn describe(vci: &VirtualClusterInstance) -> Vec<(&'static str, String)> {
     let config = TenantConfig::of(vci);
     let limit = IdlePolicy::of(vci, &config).delete_after;
-    let automatic = limit.map(|limit| ("Auto-delete", format!("after {} without activity", age(limit))));
+    let automatic = limit.map(|limit| {
+        let when = if is_released_by_deletion(vci) {
+            "never: it is adopted, and deleting it releases the namespace".to_owned()
+        } else {
+            format!("after {} without activity", age(limit))
+        };
+        ("Auto-delete", when)
+    });
+
     let protected = deletion::protection(&vci.metadata, &config).map(|_| ("Protected", "from deletion".to_owned()));
     automatic.into_iter().chain(protected).collect()
 }
@@ -98,6 +107,19 @@ pub(super) fn manual_release(namespace: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn inactivity_limit_does_not_apply_to_an_instance_that_would_be_released() {
+        for (policy, expected) in [("Release", "never"), ("Delete", "after")] {
+            let vci: VirtualClusterInstance = crate::client::decoded(serde_json::json!({
+                "metadata": { "annotations": { ANNOTATION_DELETE_AFTER: "3600" } },
+                "spec": { "adoption": { "deletionPolicy": policy } },
+            }));
+
+            let rows = describe(&vci);
+            assert!(rows[0].1.starts_with(expected), "{rows:?}");
+        }
+    }
 
     #[test]
     fn only_a_deletion_without_force_promises_the_release() {

@@ -16,6 +16,7 @@ import {
   findCondition,
   isDegraded,
   isExternal,
+  isReleasedByDeletion,
   isUnschedulable,
   outdatedReason,
   tenantState,
@@ -138,6 +139,11 @@ function details(tenant: Tenant & Space): Fact[] {
   const { sleepAfter, sleepSchedule, deleteAfter } = sleepConfig(tenant).spec ?? {};
   const after = (seconds: number) => `after ${exactDuration(seconds)} without activity`;
   const sleeps = [sleepAfter && after(sleepAfter), sleepSchedule && 'on a schedule'].filter(Boolean).join(', and ');
+  const autoDeletion =
+    deleteAfter &&
+    (isReleasedByDeletion(tenant)
+      ? 'Never automatically: it is adopted, and deleting it releases the namespace'
+      : sentence(after(deleteAfter)));
 
   const shares = grantsOf(tenant.spec?.extraAccessRules).map(({ name }) => (name === '*' ? 'all users' : name));
   const badges = Object.entries(labels).map(([key, value]) => <Badge key={key}>{`${key}=${value}`}</Badge>);
@@ -157,7 +163,7 @@ function details(tenant: Tenant & Space): Fact[] {
     ['Links', links.length > 0 && <Stack gap={2}>{links}</Stack>],
     ['Last used', <LastActivity key="activity" tenant={tenant} />],
     ['Sleeps', !isExternal(tenant) && sentence(sleeps || 'only manually')],
-    ['Deletion', annotations[NON_DELETABLE] === 'true' ? 'Protected' : deleteAfter && sentence(after(deleteAfter))],
+    ['Deletion', annotations[NON_DELETABLE] === 'true' ? 'Protected' : autoDeletion],
     ['Shared with', shares.join(', ')],
     ['Requested region', tenant.spec?.region],
     ['Host namespace', helm?.namespace ?? external?.namespace],

@@ -11,7 +11,7 @@ import { confirm } from '@/components/ConfirmDialog';
 import { notifySuccess } from '@/components/notify';
 import { ErrorNotice } from '@/components/states';
 import { useGo } from '@/lib/navigation';
-import { isExternal, tenantState } from '@/lib/tenant';
+import { isExternal, isReleasedByDeletion, tenantState } from '@/lib/tenant';
 import { sleepAnnotations, SPACE_SLEEP_EFFECT, wakeAnnotations } from './sleep';
 import { deleteBlocker, isSpace, kindOf, tenantAction, tenantCommand, tenantPath, terminatingReason } from './tenant';
 
@@ -61,8 +61,7 @@ export function confirmDeleteTenant(tenant: Tenant, onDeleted?: () => void): voi
 }
 
 function deletionEffect(tenant: Tenant) {
-  const adoption = tenant.spec?.adoption;
-  if (adoption && adoption.deletionPolicy !== 'Delete') {
+  if (isReleasedByDeletion(tenant)) {
     return (
       'Its namespace was adopted, so it is released. Everything in it keeps running, without the limits of Hanse. ' +
       'Pod Security is lifted too, so workloads that members have stored can then start, including privileged ones. ' +
