@@ -19,9 +19,11 @@ use crate::output::table::Table;
 use crate::tenant::{self, Instance};
 use crate::wait::{Progress, Wait};
 use clap::{Args, Subcommand};
+use hanse_api::Conditions;
 use hanse_api::kinds::{FINALIZER_SPACE, SPACE_INSTANCES};
 use hanse_api::meta::Object;
 use hanse_api::tenants::adoption::is_released_by_deletion;
+use hanse_api::tenants::deleted::AUTO_DELETION_SCHEDULED;
 use hanse_api::tenants::loss::ANNOTATION_CONFIRM;
 use hanse_api::tenants::sleep::annotations::{FORCE, FORCE_DURATION, SLEEP_AFTER};
 use hanse_api::tenants::virtual_cluster_instance::host;
@@ -300,19 +302,30 @@ async fn list(app: &App, management: &ManagementClient, project: Option<&str>, f
     }
     // The table drops the cells for which it has no header.
     let table = Table::of(&headers, &spaces, |space| {
+        let deletion = space.status.conditions.met(AUTO_DELETION_SCHEDULED);
+        let message = deletion.map_or(&space.status.message, |condition| &condition.message);
         vec![
             space.name().to_owned(),
             objects::project(&space.metadata).to_owned(),
             host(space).to_owned(),
             space.spec.cluster_ref.namespace.clone(),
-            tenant::phase(space).to_owned(),
+            phase_cell(space),
             objects::age(&space.metadata, app.clock.wall()),
             super::list::template(space),
-            space.status.message.clone(),
+            message.clone(),
         ]
     });
     let table = table.or_note("no spaces found; create one with `hanse space create NAME`");
     app.output.list(format, &spaces, &table)
+}
+
+/// Returns the phase of a space, with a mark if it is about to be deleted for inactivity.
+fn phase_cell(space: &VirtualClusterInstance) -> String {
+    let phase = tenant::phase(space);
+    if phase != "Terminating" && space.status.conditions.met(AUTO_DELETION_SCHEDULED).is_some() {
+        return format!("{phase},DeletionScheduled");
+    }
+    phase.to_owned()
 }
 
 async fn templates(app: &App, management: &ManagementClient, project: &str, format: Format) -> Result<()> {
@@ -462,5 +475,21 @@ impl SpaceArgs {
 
         step.done(done);
         app.output.line(&format!("{name} is {done}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::Condition;
+
+    #[test]
+    fn list_marks_a_space_whose_deletion_is_scheduled() {
+        let mut space = VirtualClusterInstance::default();
+        assert_eq!(phase_cell(&space), tenant::phase(&space));
+
+        let scheduled = Condition::yes(AUTO_DELETION_SCHEDULED, "AutoDeletionGracePeriod", "");
+        space.status.conditions.push(scheduled);
+        assert!(phase_cell(&space).ends_with(",DeletionScheduled"));
     }
 }

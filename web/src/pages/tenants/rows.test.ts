@@ -31,6 +31,11 @@ test('a problem takes the place of the description, but sleep does not', () => {
   expect(details(tenant({ message: 'asleep', sleep: { sleepingSince: '2026-01-01T00:00:00Z' } }))).toBe('For tests');
 });
 
+test('a scheduled deletion takes the place of the description', () => {
+  const conditions = [{ type: 'AutoDeletionScheduled', status: 'True' as const, message: 'it will be deleted' }];
+  expect(details(tenant({ phase: 'Sleeping', conditions }))).toBe('It will be deleted');
+});
+
 test('a row shows only the start of a huge description', () => {
   const huge = { ...tenant({ phase: 'Ready' }), spec: { description: 'x'.repeat(200_000) } };
   expect(details(huge)).toBe(`${'x'.repeat(500)}…`);

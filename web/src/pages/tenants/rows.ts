@@ -1,6 +1,6 @@
 import type { Tenant } from '@/api/resources';
 import { excerpt, sentence } from '@/lib/format';
-import { hostOf, outdatedReason, projectOf, tenantState, waitingFor } from '@/lib/tenant';
+import { findCondition, hostOf, outdatedReason, projectOf, tenantState, waitingFor } from '@/lib/tenant';
 
 /** Selects the tenant clusters of one project, template or connected cluster. */
 export interface TenantFilter {
@@ -29,8 +29,13 @@ export function freshness(tenant: Tenant): 'Outdated' | 'Up to date' | undefined
   return outdatedReason(tenant) ? 'Outdated' : 'Up to date';
 }
 
-/** Returns what is most useful to know about a tenant cluster: why it is not up, or else what it is for. */
+/** Returns what is most useful to know about a tenant cluster: when it is deleted, why it is not up, or its purpose. */
 export function details(tenant: Tenant): string | undefined {
+  const deletion = findCondition(tenant, 'AutoDeletionScheduled');
+  if (deletion?.status === 'True' && !tenant.metadata.deletionTimestamp) {
+    return excerpt(sentence(deletion.message ?? ''));
+  }
+
   const state = tenantState(tenant);
   const problem = state !== 'Ready' && state !== 'Sleeping' && waitingFor(tenant);
   return excerpt(problem ? sentence(problem) : tenant.spec?.description || tenant.spec?.displayName);
