@@ -242,11 +242,7 @@ impl TenantConfig {
         }
 
         if vci.spec.settings.chart_version.is_some() {
-            findings.push(Finding::new(
-                "spec.chartVersion",
-                Impact::Harmless,
-                unsupported::NO_CHART,
-            ));
+            findings.push(unsupported::chart_finding("spec.chartVersion"));
         }
 
         let prefix = definition_path(vci);

@@ -271,6 +271,7 @@ fn every_field_that_asks_for_something_unsupported_is_named() {
         ]
     );
     assert_eq!(fields(&harmless), ["spec.template.helmRelease.chart.version"]);
+    assert!(harmless[0].message.contains("only with the helm runtime"));
 
     vci.status.runtime = Some(Runtime::Pod);
     let findings = TenantConfig::of(&vci).unsupported_fields(&vci);

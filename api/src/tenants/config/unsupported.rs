@@ -15,16 +15,13 @@ use serde_json::Value;
 
 /// Maximum number of settings that are examined, of which the most serious ones are kept.
 const MAX_EXAMINED: usize = 4 * MAX_FINDINGS;
-/// Reason why the fields of the chart are not needed.
-pub(super) const NO_CHART: &str = "only the helm runtime installs a chart";
-/// Prefixes of the other fields of a definition, each with what it means that they have no effect.
-const DEFINITION_RULES: [(&str, Impact, &str); 4] = [
+/// Prefixes of the fields of a definition outside the chart, each with what it means that they have no effect.
+const DEFINITION_RULES: [(&str, Impact, &str); 3] = [
     (
         "forwardToken",
         Impact::Harmless,
         "the gateway passes on the identity of each user",
     ),
-    ("helmRelease.chart.", Impact::Harmless, NO_CHART),
     ("pro.", Impact::Harmless, "Hanse has no licences"),
     (
         "spaceTemplate.",
@@ -157,9 +154,19 @@ fn collect_fields(value: &Value, path: &str, findings: &mut Vec<Finding>) {
     findings.push(
         match DEFINITION_RULES.iter().find(|(prefix, ..)| path.starts_with(prefix)) {
             Some((_, impact, reason)) => Finding::new(path, *impact, reason),
+            None if path.starts_with("helmRelease.chart.") => chart_finding(path),
             None => Finding::new(path, Impact::Unknown, "check its name and indentation"),
         },
     );
+}
+
+/// Returns the finding for a `field` of the chart. A template also gets it, although its instances may need the field.
+pub(super) fn chart_finding(field: &str) -> Finding {
+    Finding {
+        field: field.to_owned(),
+        impact: Impact::Harmless,
+        message: "has an effect only with the helm runtime, because no other installs a chart".to_owned(),
+    }
 }
 
 /// Returns the unsupported settings, once all sections have read theirs.
