@@ -28,6 +28,7 @@ test('a namespace is adopted only after its rejected pods are accepted', async (
 
   await dialog.getByLabel('Project').first().fill(name);
   await page.getByRole('option', { name }).click();
+  await expect(dialog.getByPlaceholder('No template')).toBeVisible();
   const adopt = dialog.getByRole('button', { name: 'Adopt as space' });
   await expect(adopt).toBeDisabled();
   await dialog.getByRole('checkbox').check();

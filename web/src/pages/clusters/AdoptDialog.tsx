@@ -1,9 +1,18 @@
-import { Button, Checkbox, Group, List, Modal, Select, Stack, Text, TextInput } from '@mantine/core';
+import { Box, Button, Checkbox, Group, List, Modal, Select, Stack, Text, TextInput } from '@mantine/core';
 import { useMutation } from '@tanstack/react-query';
 import { useState, type FormEvent } from 'react';
 import { request } from '@/api/client';
 import { useList } from '@/api/live';
-import { CLUSTERS, objectPath, PROJECTS, SPACES, TENANTS, type Cluster, type Tenant } from '@/api/resources';
+import {
+  CLUSTERS,
+  objectPath,
+  PROJECTS,
+  SPACES,
+  TENANTS,
+  type Cluster,
+  type Project,
+  type Tenant,
+} from '@/api/resources';
 import { create } from '@/api/write';
 import { CodeBlock } from '@/components/CodeBlock';
 import { ErrorNotice, Notice } from '@/components/states';
@@ -11,6 +20,7 @@ import { command, sentence } from '@/lib/format';
 import { useGo } from '@/lib/navigation';
 import { paths } from '@/lib/paths';
 import { projectNamespace } from '@/lib/tenant';
+import { useCatalog } from '../create-tenant/catalog';
 
 /** The response of the subresource `adoptionplan`. */
 interface Plan {
@@ -40,22 +50,24 @@ export function AdoptDialog({ cluster, onClose }: { cluster: Cluster; onClose: (
     <Modal opened onClose={onClose} title="Adopt a namespace" size={720} closeOnClickOutside={false}>
       <Stack>
         <form onSubmit={submit}>
-          <Group align="end" wrap="nowrap">
-            <TextInput
-              label="Namespace"
-              description="A namespace with a vCluster becomes a tenant cluster, and any other a space."
-              flex={1}
-              data-autofocus
-              value={namespace}
-              onChange={(event) => {
-                setNamespace(event.currentTarget.value.trim());
-                check.reset();
-              }}
-            />
-            <Button type="submit" variant="default" disabled={!namespace} loading={check.isPending}>
-              Check
-            </Button>
-          </Group>
+          <TextInput
+            label="Namespace"
+            description="A namespace with a vCluster becomes a tenant cluster, and any other a space."
+            data-autofocus
+            value={namespace}
+            onChange={(event) => {
+              setNamespace(event.currentTarget.value.trim());
+              check.reset();
+            }}
+            inputContainer={(input) => (
+              <Group align="start" wrap="nowrap">
+                <Box flex={1}>{input}</Box>
+                <Button type="submit" variant="default" disabled={!namespace} loading={check.isPending}>
+                  Check
+                </Button>
+              </Group>
+            )}
+          />
         </form>
         <ErrorNotice error={check.error} />
         {plan?.blockers.map((blocker) => (
@@ -71,8 +83,9 @@ export function AdoptDialog({ cluster, onClose }: { cluster: Cluster; onClose: (
 
 function AdoptForm({ cluster, plan }: { cluster: string; plan: Plan }) {
   const go = useGo();
-  const projects = useList(PROJECTS).items.map(({ metadata }) => metadata.name);
+  const projects = useList(PROJECTS).items;
   const [project, setProject] = useState('');
+  const [template, setTemplate] = useState<string | null>(null);
   const [name, setName] = useState(plan.release || plan.namespace);
   const [accepted, setAccepted] = useState(plan.rejectedPods.length === 0);
 
@@ -80,7 +93,11 @@ function AdoptForm({ cluster, plan }: { cluster: string; plan: Plan }) {
   const adopt = useMutation({
     mutationFn: (): Promise<unknown> => {
       const metadata = { name, namespace: projectNamespace(project) };
-      if (!release) return create(SPACES, { metadata, spec: { adoption, clusterRef: { cluster, namespace } } });
+      if (!release) {
+        const templateRef = template ? { name: template } : undefined;
+        return create(SPACES, { metadata, spec: { adoption, templateRef, clusterRef: { cluster, namespace } } });
+      }
+
       const clusterRef = { cluster, namespace, virtualCluster: release };
       return create(TENANTS, { metadata, spec: { adoption, clusterRef } });
     },
@@ -88,7 +105,9 @@ function AdoptForm({ cluster, plan }: { cluster: string; plan: Plan }) {
   });
 
   const flags = ['--project', project || 'PROJECT', '--cluster', cluster, '--namespace', namespace];
+  if (template) flags.push('--template', template);
   const cli = command('hanse', release ? 'tenant' : 'space', 'adopt', name, ...flags);
+  const chosenProject = projects.find(({ metadata }) => metadata.name === project);
   return (
     <>
       <Lines title="No pod restarts. Hanse changes this:" lines={plan.changes.map(sentence)} />
@@ -98,19 +117,23 @@ function AdoptForm({ cluster, plan }: { cluster: string; plan: Plan }) {
       />
       {plan.warnings.map((warning) => (
         <Notice key={warning} tone="warning">
-          {warning}
+          {sentence(warning)}
         </Notice>
       ))}
       <Group grow>
         <Select
           label="Project"
           searchable
-          data={projects}
+          data={projects.map(({ metadata }) => metadata.name)}
           value={project || null}
-          onChange={(chosen) => setProject(chosen ?? '')}
+          onChange={(chosen) => {
+            setProject(chosen ?? '');
+            setTemplate(null);
+          }}
         />
         <TextInput label="Name" value={name} onChange={(event) => setName(event.currentTarget.value.trim())} />
       </Group>
+      {!release && chosenProject && <TemplateSelect project={chosenProject} value={template} onChange={setTemplate} />}
       {plan.rejectedPods.length > 0 && (
         <Checkbox
           label="Adopt it, although those pods cannot start again"
@@ -126,6 +149,28 @@ function AdoptForm({ cluster, plan }: { cluster: string; plan: Plan }) {
         </Button>
       </Group>
     </>
+  );
+}
+
+interface TemplateSelectProps {
+  project: Project;
+  value: string | null;
+  onChange: (template: string | null) => void;
+}
+
+function TemplateSelect({ project, value, onChange }: TemplateSelectProps) {
+  const { templates } = useCatalog(project, SPACES);
+  return (
+    <Select
+      label="Template"
+      description="In a project with compute quotas, the space needs a template that has limits."
+      placeholder="No template"
+      nothingFoundMessage="The project's policy allows no space template."
+      allowDeselect
+      data={templates.map(({ metadata }) => metadata.name)}
+      value={value}
+      onChange={onChange}
+    />
   );
 }
 

@@ -163,9 +163,14 @@ async fn require_limits(backend: &Backend, space: &VirtualClusterInstance) -> Ap
         return Ok(());
     }
 
+    let command = if space.spec.adoption.is_some() {
+        "as in `hanse space adopt --template`"
+    } else {
+        "or `hanse space create --quota`"
+    };
     let reason = format!(
         "the project limits {}, so the space needs its own limits; use a template whose objects have a ResourceQuota \
-         with these names, or `hanse space create --quota`",
+         with these names, {command}",
         Vec::from_iter(missing).join(", ")
     );
     Err(errors::forbidden(&SPACE_INSTANCES, space.name(), &reason))
