@@ -75,20 +75,20 @@ async fn assert_refused(claim: Claim<'_>, expected: &str) {
 }
 
 async fn ingress_cannot_name_the_backend_of_another_namespace(api: &ApiClient) {
-    let adoption = create(api, "crew", json!({})).await;
-    create(api, "crew-a-b", json!({})).await;
+    let adoption = create(api, "blog", json!({})).await;
+    create(api, "blog-a-b", json!({})).await;
     let domains = json!({"metadata": {"annotations": {"allow.hanse.dev/ingress_domains": "own.test"}}});
-    api.merge(&path("crew"), &domains).await.unwrap();
-    assert!(plan_for(api, "crew").await.warnings.concat().contains("own.test"));
+    api.merge(&path("blog"), &domains).await.unwrap();
+    assert!(plan_for(api, "blog").await.warnings.concat().contains("own.test"));
 
-    let claim = claim(api, "crew", &adoption);
+    let claim = claim(api, "blog", &adoption);
     claim.commit(&claim.check().await.unwrap().unwrap()).await.unwrap();
     let config = LimitsConfig::default();
-    Box::pin(await_policy(api, "eu", &config, &path("crew"))).await.unwrap();
+    Box::pin(await_policy(api, "eu", &config, &path("blog"))).await.unwrap();
 
     for (service, port, is_allowed) in [
         ("web", json!({"number": 80}), true),
-        ("a-blog", json!({"number": 80}), true),
+        ("a-board", json!({"number": 80}), true),
         ("a-b-web", json!({"number": 80}), false),
         ("a--b-web", json!({"number": 80}), false),
         ("a", json!({"name": "b-web-80"}), false),
@@ -96,7 +96,7 @@ async fn ingress_cannot_name_the_backend_of_another_namespace(api: &ApiClient) {
         let backend = json!({"service": {"name": service, "port": port}});
         let http = json!({"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]});
         let ingress = json!({"metadata": {"name": "a"}, "spec": {"rules": [{"host": "own.test", "http": http}]}});
-        let collection = "/apis/networking.k8s.io/v1/namespaces/crew/ingresses?dryRun=All";
+        let collection = "/apis/networking.k8s.io/v1/namespaces/blog/ingresses?dryRun=All";
 
         let refusal = api
             .create(collection, &ingress)
