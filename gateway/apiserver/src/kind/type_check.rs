@@ -89,9 +89,9 @@ fn type_mismatch(schema: &Value, value: &Value) -> Option<&'static str> {
         ("number", _) => (value.is_number(), "a number"),
         ("integer", Some("int32")) => (
             value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()),
-            "a 32-bit integer",
+            "a whole number that fits in 32 bits",
         ),
-        ("integer", _) => (value.is_i64(), "a 64-bit integer"),
+        ("integer", _) => (value.is_i64(), "a whole number that fits in 64 bits"),
         ("string", Some("date-time")) => (is_time(value), "a time (RFC 3339)"),
         ("string", Some("quantity")) => (value.is_string() || value.is_number(), "a quantity"),
         ("string", Some("int-or-string")) => (value.is_string() || value.is_i64(), "an integer or a string"),
