@@ -10,7 +10,11 @@ use std::os::unix::fs::PermissionsExt as _;
 
 /// Runs a command that stops when it is about to write `file`, because a directory has the name of its temporary file.
 pub(crate) fn interrupt_at(machines: &Machines, file: &str, args: &str) -> Result<()> {
-    ensure_fails(machines.command(&format!("mkdir -p {file}.$$.tmp"), args).run(), file).map(drop)
+    // The keyring has its own name for temporary files.
+    let block = format!("mkdir -p {file}.$$.tmp {file}.tmp");
+    let result = machines.command(&block, args).run();
+    fs::remove_dir(machines.path(&format!("{file}.tmp")))?;
+    ensure_fails(result, file).map(drop)
 }
 
 /// Checks that no second installation takes the place of the first, even after its data is lost.
