@@ -150,7 +150,7 @@ fn wait_for_group_backups(site: &Installation, reason: &str) -> Result<Value> {
 #[test]
 fn group_that_waits_for_a_restore_keeps_its_backups() -> Result<()> {
     let site = Installation::up()?;
-    let storage = site.home().join("storage").display().to_string();
+    let storage = site.scratch_path("storage").display().to_string();
     site.hanse(&["storage", "set", &storage, "--region", "eu"])?;
     site.hanse("backup schedule --off")?;
     step(&site, "store-group create eu-local --region eu")?;
