@@ -72,8 +72,11 @@ impl S3Server {
             _block: block,
         };
 
+        // After the first write, the master holds the next ones until it has run for 15 seconds.
+        let write = || server.curl(&["-X", "PUT", "-d", "ready"], "/ready");
         eventually("the bucket", || server.request("PUT", ""))
-            .and_then(|_| eventually("a write", || server.curl(&["-X", "PUT", "-d", "ready"], "/ready")))
+            .and_then(|_| eventually("a write", write))
+            .and_then(|_| eventually("a second write", write))
             .with_context(|| tail(&server.dir.path().join("log")))?;
         server.request("DELETE", "/ready")?;
         Ok(server)
