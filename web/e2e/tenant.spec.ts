@@ -280,7 +280,8 @@ test('the owner replaces the credentials of a sleeping tenant cluster', async ({
   await expect(page.getByRole('dialog')).toContainText('hanse tenant rotate-credentials credentials');
   await button(page, 'Replace').click();
   await expect.poll(async () => (await read()).status.credentials.request).toBe(1);
-  await expect(page.getByText('None in progress')).toBeVisible();
+  // A planned rotation waits some minutes for those who verify its tokens. A compromise does not.
+  await expect(page.getByText(/^Distributing: waiting until/)).toBeVisible();
 
   await button(page, 'Report a compromise').click();
   await expect(button(page, 'Replace')).toBeDisabled();
