@@ -281,7 +281,7 @@ test('the owner replaces the credentials of a sleeping tenant cluster', async ({
   await button(page, 'Replace').click();
   await expect.poll(async () => (await read()).status.credentials.request).toBe(1);
   // A planned rotation waits some minutes for those who verify its tokens. A compromise does not.
-  await expect(page.getByText(/^Distributing: waiting until/)).toBeVisible();
+  await expect(page.getByText(/^Distributing: waiting until/).last()).toBeVisible();
 
   await button(page, 'Report a compromise').click();
   await expect(button(page, 'Replace')).toBeDisabled();
