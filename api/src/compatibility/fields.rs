@@ -491,46 +491,93 @@ pub fn extend_schema(kind: &KindName, spec: &mut Value) {
 
 /// Returns the fields of `object` that ask for something that Hanse does not do.
 pub fn findings(kind: &KindName, object: &Value) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for (parent, fields) in sections(kind) {
-        for (path, value) in select(object, parent) {
-            let set = fields.iter().filter(|field| field.is_set(&value[field.name]));
-            findings
-                .extend(set.map(|field| Finding::new(format!("{path}.{}", field.name), field.impact, field.reason)));
-        }
-    }
-    for (_, pattern) in TIMEOUTS.iter().filter(|(own, _)| *own == kind) {
-        let timeouts = select(object, pattern).into_iter();
-        findings.extend(timeouts.filter_map(|(path, value)| long_timeout(path, value.as_str()?)));
-    }
+    let mut findings = table_findings(kind, object);
+    findings.extend(timeout_findings(kind, object));
+
     if *kind == kinds::NODE_PROVIDERS {
         findings.extend(property_findings(object));
     } else if *kind == kinds::PROJECTS {
-        let mut entries = select(object, "spec.allowedTemplates[]");
-        entries.retain(|(_, entry)| entry["kind"] == WORKSPACE_TEMPLATE);
-        let finding = |(path, _)| Finding::new(path, Harmless, "there are no templates of this kind");
-        findings.extend(entries.into_iter().map(finding));
+        findings.extend(workspace_template_findings(object));
     } else if *kind == kinds::USERS {
-        let mut groups = select(object, "spec.groups[]");
-        groups.retain(|(_, group)| group.as_str() == Some("system:masters"));
-        let reason = "system:masters gives no rights; to make an administrator, add loft-management-admin to \
-                      spec.clusterRoles";
-        findings.extend(groups.into_iter().map(|(path, _)| Finding::new(path, Lost, reason)));
+        findings.extend(masters_group_findings(object));
     } else if *kind == kinds::SHARED_SECRETS {
-        let key = vault::ANNOTATION_PATH;
-        if !is_unset(&object["metadata"]["annotations"][key]) {
-            let reason = "only a project secret can follow Vault; annotate one in each project that needs the values";
-            findings.push(Finding::new(format!("metadata.annotations[{key}]"), Lost, reason));
-        }
+        findings.extend(vault_finding(object));
     } else if *kind == kinds::CLUSTER_ROLE_TEMPLATES {
-        let spec = &object["spec"];
-        if spec["management"] == true && !is_unset(&spec["clusters"]) {
-            let reason = "a management role applies only to the management API";
-            findings.push(Finding::new("spec.clusters", Harmless, reason));
-        }
+        findings.extend(management_role_finding(object));
         findings.extend(built_in_role_finding(object));
     }
     findings
+}
+
+/// Reports the fields of [`SECTIONS`] that `object` sets.
+fn table_findings(kind: &KindName, object: &Value) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (parent, fields) in sections(kind) {
+        for (path, section) in select(object, parent) {
+            for field in fields {
+                if field.is_set(&section[field.name]) {
+                    let path = format!("{path}.{}", field.name);
+                    findings.push(Finding::new(path, field.impact, field.reason));
+                }
+            }
+        }
+    }
+    findings
+}
+
+/// Reports the [`TIMEOUTS`] that are longer than an attempt waits.
+fn timeout_findings(kind: &KindName, object: &Value) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (_, pattern) in TIMEOUTS.iter().filter(|(own, _)| *own == kind) {
+        for (path, value) in select(object, pattern) {
+            if let Some(timeout) = value.as_str() {
+                findings.extend(long_timeout(path, timeout));
+            }
+        }
+    }
+    findings
+}
+
+/// Reports the templates of workspaces that a project allows.
+fn workspace_template_findings(project: &Value) -> Vec<Finding> {
+    select(project, "spec.allowedTemplates[]")
+        .into_iter()
+        .filter(|(_, entry)| entry["kind"] == WORKSPACE_TEMPLATE)
+        .map(|(path, _)| Finding::new(path, Harmless, "there are no templates of this kind"))
+        .collect()
+}
+
+/// Reports a user's membership in the group that makes administrators in vCluster Platform.
+fn masters_group_findings(user: &Value) -> Vec<Finding> {
+    let reason = "system:masters gives no rights; to make an administrator, add loft-management-admin to \
+                  spec.clusterRoles";
+    select(user, "spec.groups[]")
+        .into_iter()
+        .filter(|(_, group)| group.as_str() == Some("system:masters"))
+        .map(|(path, _)| Finding::new(path, Lost, reason))
+        .collect()
+}
+
+/// Reports a shared secret that names a secret in Vault.
+fn vault_finding(secret: &Value) -> Option<Finding> {
+    let key = vault::ANNOTATION_PATH;
+    if is_unset(&secret["metadata"]["annotations"][key]) {
+        return None;
+    }
+
+    let reason = "only a project secret can follow Vault; annotate one in each project that needs the values";
+    Some(Finding::new(format!("metadata.annotations[{key}]"), Lost, reason))
+}
+
+/// Reports a management role that names clusters.
+fn management_role_finding(role: &Value) -> Option<Finding> {
+    let spec = &role["spec"];
+    if spec["management"] != true || is_unset(&spec["clusters"]) {
+        return None;
+    }
+
+    let reason = "a management role applies only to the management API";
+    Some(Finding::new("spec.clusters", Harmless, reason))
 }
 
 /// Reports a ClusterRoleTemplate whose name stands for a built-in role, because that role takes precedence.
