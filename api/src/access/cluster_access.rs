@@ -66,7 +66,9 @@ pub struct LocalAccessSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub teams: Vec<String>,
-    /// ClusterRoles that are granted in the clusters.
+    /// Roles that are granted in the clusters. Each is a ClusterRole of the cluster, such as `view`, or a
+    /// ClusterRoleTemplate without `management: true`, which the agent creates there. `loft-cluster-space-admin` stands
+    /// for `admin`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub cluster_roles: Vec<RoleName>,

@@ -28,7 +28,7 @@ pub const MANAGEMENT_ADMIN: &str = "loft-management-admin";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RoleName {
-    /// Name of a ClusterRoleTemplate with `management: true`, or `loft-management-admin`.
+    /// Name of the role.
     pub name: String,
 }
 
@@ -50,7 +50,7 @@ pub struct UserSpec {
     /// Groups assigned by identity providers. Each login and revalidation replaces the groups from that provider.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sso_groups: Vec<String>,
-    /// Roles in the management API.
+    /// Roles in the management API. Each is a ClusterRoleTemplate with `management: true`, or `loft-management-admin`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cluster_roles: Vec<RoleName>,
     /// If true, the user's credentials are rejected.
@@ -156,7 +156,7 @@ pub struct TeamSpec {
     /// Groups whose members are in the team.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// Roles in the management API.
+    /// Roles in the management API. Each is a ClusterRoleTemplate with `management: true`, or `loft-management-admin`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cluster_roles: Vec<RoleName>,
     /// Human-readable description.

@@ -814,9 +814,13 @@ export interface components {
                     metadata?: Record<string, unknown>;
                     /** @description Users and teams, and their roles in the cluster. */
                     spec?: {
-                        /** @description ClusterRoles that are granted in the clusters. */
+                        /**
+                         * @description Roles that are granted in the clusters. Each is a ClusterRole of the cluster, such as `view`, or a
+                         *     ClusterRoleTemplate without `management: true`, which the agent creates there. `loft-cluster-space-admin` stands
+                         *     for `admin`.
+                         */
                         clusterRoles?: {
-                            /** @description Name of a ClusterRoleTemplate with `management: true`, or `loft-management-admin`. */
+                            /** @description Name of the role. */
                             name?: string;
                         }[];
                         /** @description Human-readable description. */
@@ -3828,9 +3832,9 @@ export interface components {
                     /** @description Allowed verbs. */
                     verbs?: string[];
                 }[];
-                /** @description Roles in the management API. */
+                /** @description Roles in the management API. Each is a ClusterRoleTemplate with `management: true`, or `loft-management-admin`. */
                 clusterRoles?: {
-                    /** @description Name of a ClusterRoleTemplate with `management: true`, or `loft-management-admin`. */
+                    /** @description Name of the role. */
                     name?: string;
                 }[];
                 /** @description Human-readable description. */
@@ -3883,9 +3887,9 @@ export interface components {
                     /** @description Allowed verbs. */
                     verbs?: string[];
                 }[];
-                /** @description Roles in the management API. */
+                /** @description Roles in the management API. Each is a ClusterRoleTemplate with `management: true`, or `loft-management-admin`. */
                 clusterRoles?: {
-                    /** @description Name of a ClusterRoleTemplate with `management: true`, or `loft-management-admin`. */
+                    /** @description Name of the role. */
                     name?: string;
                 }[];
                 /** @description A field of vCluster Platform that has no effect: recovery codes are not imported. */
