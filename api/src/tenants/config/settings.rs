@@ -217,6 +217,11 @@ const RULES: &[(Impact, &str, &str)] = &[
         "it is not enforced; restrict the network of the nodes",
         "policies.networkPolicy.workload",
     ),
+    (
+        Lost,
+        "this older form is not read; move its settings to snapshots.auto, with storage in S3, GCS or Azure",
+        "external.platform.autoSnapshot",
+    ),
     (Lost, "there is no syncer to load plugins", "plugin plugins"),
     (
         Lost,

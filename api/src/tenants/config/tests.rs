@@ -329,6 +329,12 @@ fn setting_without_effect_is_harmless_lost_or_unknown() {
             Lost,
             "not enforced",
         ),
+        (
+            "external.platform.autoSnapshot.retention.period",
+            "external.platform.autoSnapshot",
+            Lost,
+            "snapshots.auto",
+        ),
     ] {
         let config = parse(&setting(path, json!(true)));
         let [finding] = &config.unsupported[..] else {
