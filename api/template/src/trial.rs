@@ -271,8 +271,12 @@ pub fn place(tenant: &mut VirtualClusterInstance, hosts: &[Cluster]) -> Option<(
 
     tenant.status.runtime = Some(runtime);
     if runtime == Runtime::Helm {
+        let namespace = match tenant.spec.cluster_ref.namespace.as_str() {
+            "" => host_namespace(&tenant.metadata, |_| false),
+            chosen => chosen.to_owned(),
+        };
         tenant.status.helm = Some(Box::new(HelmStatus {
-            namespace: host_namespace(&tenant.metadata, |_| false),
+            namespace,
             ..HelmStatus::default()
         }));
     }

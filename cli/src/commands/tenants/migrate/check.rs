@@ -22,8 +22,8 @@ use hanse_api::tenants::config::helm::DEFAULT_CHART_VERSION;
 use hanse_api::tenants::config::{TenantConfig, admission};
 use hanse_api::tenants::virtual_cluster_instance::{definition, definition_path, replace_rendered, template_name};
 use hanse_api::tenants::{
-    Definition, InstanceKind, TemplateRef, VirtualClusterInstance, VirtualClusterTemplate, external, instance_metadata,
-    sleep,
+    Definition, InstanceKind, TemplateRef, VirtualClusterInstance, VirtualClusterTemplate, external, host_namespace,
+    instance_metadata, sleep,
 };
 use hanse_api::validation::{self, access_key};
 use hanse_api::{Cause, json};
@@ -113,6 +113,8 @@ fn refuse(field: &str, reason: &str) -> Report {
 fn typed<T: DeserializeOwned + HasSpec>(kind: &KindName, object: &Value, validate: impl FnOnce(T) -> Report) -> Report {
     let mut written = serde_json::json!({ "kind": kind.kind, "metadata": object["metadata"], "spec": object["spec"] });
     drop_nulls(&mut written);
+    generate_name(&mut written["metadata"]);
+
     let mut report = match json::decode(&written) {
         Ok(decoded) => validate(decoded),
         Err(error) => refuse(&error.path, &error.message),
@@ -125,6 +127,18 @@ fn typed<T: DeserializeOwned + HasSpec>(kind: &KindName, object: &Value, validat
     report.reject(check_namespace(kind, object));
     report.findings.extend(fields::findings(kind, object));
     report
+}
+
+/// Gives an object that has only a `generateName` a name such as the server would generate.
+fn generate_name(metadata: &mut Value) {
+    let has_name = metadata["name"].as_str().is_some_and(|name| !name.is_empty());
+    let prefix = metadata["generateName"].as_str().unwrap_or_default();
+    if has_name || prefix.is_empty() {
+        return;
+    }
+
+    // The server shortens the prefix, so that the name fits into a DNS label.
+    metadata["name"] = format!("{prefix:.58}xxxxx").into();
 }
 
 fn check_namespace(kind: &KindName, object: &Value) -> Option<Cause> {
@@ -149,6 +163,32 @@ fn check_access_key(object: &Value) -> Report {
     let step = "give its users a new secret, which is shown only when the key is created, as by `hanse key create`";
     report.steps.push(step.to_owned());
     report
+}
+
+/// Returns the error of an instance that asks for a host namespace that it may not have.
+fn check_host_namespace(instance: &VirtualClusterInstance) -> Option<Cause> {
+    let namespace = &instance.spec.cluster_ref.namespace;
+    if namespace.is_empty() || instance.spec.adoption.is_some() || external::is_external(instance) {
+        return None;
+    }
+
+    let reason = host_namespace::check_name(namespace).err()?;
+    let message = format!("Invalid value: {reason}; choose another name");
+    Some(Cause::invalid("spec.clusterRef.namespace", message))
+}
+
+/// Reports a placed tenant cluster that would start without nodes, as one does whose chart no host accepts.
+fn missing_nodes(tenant: &VirtualClusterInstance, config: &TenantConfig) -> Option<Finding> {
+    let has_nodes = tenant.status.runtime == Some(Runtime::Helm)
+        || config.private_nodes.is_some()
+        || tenant.spec.settings.simulated_nodes.is_some();
+
+    (!has_nodes).then(|| Finding {
+        field: "placement".to_owned(),
+        impact: Impact::Lost,
+        message: "gives it no nodes for pods, because it does not become a vCluster; check it with --runtime helm"
+            .to_owned(),
+    })
 }
 
 /// Returns the step for an instance that names its host namespace, which in an export already exists.
@@ -366,6 +406,7 @@ impl Checker<'_> {
         instance.spec.settings.take_annotations(&mut instance.metadata);
         let mut errors = validation::validate_template_fields(&instance);
         errors.extend(self.check_project(&instance));
+        errors.extend(check_host_namespace(&instance));
 
         let Some(template) = template_name(&instance).map(str::to_owned) else {
             let mut report = self.rendered_instance(instance);
@@ -460,10 +501,15 @@ impl Checker<'_> {
             let message = format!("no host could start it, because {reason}; {remedy}");
             report.reject([Cause::invalid("placement", message)]);
         }
+        if problem.is_none() {
+            report.findings.extend(missing_nodes(&instance, &config));
+        }
 
-        // An error says more than the finding for the same field.
+        // An error says more than that its field has no effect. A second rejection stays, because the remedy of the
+        // error, such as a template, would not remove it.
+        let has_error = |field: &str| report.findings.iter().any(|error| error.field == field);
         let mut findings = admission::findings(&instance);
-        findings.retain(|finding| report.findings.iter().all(|error| error.field != finding.field));
+        findings.retain(|finding| finding.impact == Impact::Rejected || !has_error(&finding.field));
         report.findings.extend(findings);
         let providers: Vec<NodeProvider> = self.all(&kinds::NODE_PROVIDERS);
         report

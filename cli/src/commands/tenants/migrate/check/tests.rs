@@ -230,3 +230,60 @@ fn instance_that_names_its_namespace_may_have_to_adopt_it() {
         assert_eq!(steps.contains("adopt it"), needs_step, "{checked:?}");
     }
 }
+
+#[test]
+fn instance_gets_the_namespace_that_it_names() {
+    for kind in ["VirtualClusterInstance", "SpaceInstance"] {
+        for (namespace, expected) in [
+            ("team-a", None),
+            ("kube-system", Some((Rejected, "spec.clusterRef.namespace"))),
+        ] {
+            let spec = json!({ "clusterRef": { "namespace": namespace } });
+            let checked = check_all(&[object(kind, &spec)]);
+
+            assert_eq!(first(&checked[0]), expected, "{kind}: {namespace}");
+        }
+    }
+}
+
+#[test]
+fn name_may_be_generated() {
+    for (prefix, expected) in [
+        ("web-", None),
+        ("Web-", Some((Rejected, "metadata.name"))),
+        ("", Some((Rejected, "metadata.name"))),
+    ] {
+        let mut instance = object("VirtualClusterInstance", &json!({}));
+        instance["metadata"] = json!({ "generateName": prefix, "namespace": "p-web" });
+        let checked = check_all(&[instance]);
+
+        assert_eq!(first(&checked[0]), expected, "{prefix}");
+    }
+}
+
+#[test]
+fn inline_chart_that_no_template_could_install_is_reported() {
+    for (version, is_too_old) in [("0.30.2", true), ("0.32.1", false)] {
+        let values = "logging: {encoding: json}";
+        let definition = json!({ "helmRelease": { "chart": { "version": version }, "values": values } });
+        let checked = check_all(&[object("VirtualClusterInstance", &json!({ "template": definition }))]);
+
+        let mut rejections = checked[0].report.rejections();
+        let is_reported = rejections.any(|finding| finding.message.contains("cannot be installed"));
+        assert_eq!(is_reported, is_too_old, "{checked:?}");
+    }
+}
+
+#[test]
+fn instance_that_would_start_without_nodes_loses_them() {
+    let old_chart = json!({ "helmRelease": { "chart": { "version": "0.32.1" } } });
+    for (spec, expected) in [
+        (json!({}), None),
+        (json!({ "simulatedNodes": 2 }), None),
+        (json!({ "template": old_chart }), Some((Lost, "placement"))),
+    ] {
+        let checked = check_all(&[object("VirtualClusterInstance", &spec)]);
+
+        assert_eq!(first(&checked[0]), expected, "{spec}");
+    }
+}
