@@ -18,6 +18,7 @@ mod docs;
 mod doctests;
 mod down;
 mod e2e;
+mod formats;
 mod jobs;
 mod local_clusters;
 mod prerequisites;
@@ -90,6 +91,8 @@ enum Task {
     Screenshots(web_runner::ScreenshotOptions),
     /// Generate the references of the management API and of the configuration, and the API types of the web UI
     ApiDocs,
+    /// Add the new types and fields that Hanse stores or sends to the frozen formats. Run it for each release
+    FreezeFormats,
     /// Build the documentation site into target/docs/site, and check its links. Set HANSE_BIN to skip building Hanse
     Docs,
     /// Build the RocksDB library into the cache and configure Cargo to use it
@@ -135,6 +138,7 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Web => web::build(),
         Task::Screenshots(options) => web_runner::screenshots(&options),
         Task::ApiDocs => api_docs::write(),
+        Task::FreezeFormats => formats::freeze(),
         Task::Docs => docs::run(),
         Task::Rocksdb => tools::ensure_build_dependencies(),
         Task::KubeTools { kubernetes } => {

@@ -14,7 +14,7 @@ mod finding;
 mod installations;
 mod layers;
 mod prose;
-mod source;
+pub(crate) mod source;
 
 pub(crate) use finding::Finding;
 
