@@ -1,10 +1,10 @@
-//! Writes the golden data directory of the highest feature level, which `tests/it/golden` opens:
+//! Writes the golden data directory and Raft snapshots of the highest feature level, which `tests/it/golden` opens:
 //!
 //! ```text
 //! cargo run -p hanse-consensus --example golden
 //! ```
 //!
-//! Run it after raising the feature level or the format version. Never replace the directory of a released level.
+//! Run it after raising the feature level. It never replaces the directory of a level.
 
 #![allow(
     missing_docs,
@@ -19,14 +19,22 @@ mod describe;
 
 use bytes::Bytes;
 use describe::{Server, describe};
+use futures::StreamExt as _;
+use hanse_base::clock::SystemClock;
+use hanse_consensus::snapshot::view::{Pacer, SnapshotData, SnapshotTransfer, SnapshotView};
+use hanse_consensus::types::{SnapshotMeta, Vote};
 use hanse_consensus::{GROUPS, Node};
 use hanse_meta::StoreLimits;
+use hanse_state::engine::{RocksEngine, RocksOptions, SharedEngine};
 use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_state::pb::command::restore_space::Action;
 use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, AlarmType, request_op::Request};
 use hanse_state::{Access, Store};
+use prost::Message as _;
 use std::path::Path;
+use std::sync::Arc;
+use tokio::sync::watch;
 
 fn put(key: &str, value: impl Into<Bytes>, lease: i64) -> pb::RequestOp {
     let put = pb::PutRequest {
@@ -168,6 +176,32 @@ async fn second_run(dir: &Path) -> String {
     text
 }
 
+/// Saves the frames in which each group's snapshot is sent. It reads a copy, because opening the engine changes files.
+async fn save_snapshots(dir: &Path) {
+    let copy = tempfile::tempdir().unwrap();
+    for file in std::fs::read_dir(dir.join("data/store")).unwrap() {
+        let file = file.unwrap();
+        std::fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
+    }
+    let engine: SharedEngine = Arc::new(RocksEngine::open(copy.path(), &RocksOptions::default()).unwrap());
+
+    for group in GROUPS {
+        let view = SnapshotView::take_view(Arc::clone(&engine), group, Arc::default());
+        let (applied, view) = view.await.unwrap();
+        let meta = SnapshotMeta {
+            last_log_id: applied.last,
+            last_membership: applied.membership,
+        };
+        let vote = Vote::new_committed(1, 7);
+        let transfer = SnapshotTransfer::new(group, 1, &vote, &meta, SnapshotData::SnapshotView(view)).unwrap();
+
+        let pacer = Pacer::new(SystemClock::shared(), 0, watch::Sender::new(()));
+        let frames = transfer.frames(0, pacer);
+        let bytes = frames.map(|frame| frame.encode_length_delimited_to_vec()).concat();
+        std::fs::write(dir.join(format!("snapshot-{group}")), bytes.await).unwrap();
+    }
+}
+
 /// Removes files that are specific to this machine or run.
 fn tidy(dir: &Path) {
     for file in std::fs::read_dir(dir).unwrap() {
@@ -185,14 +219,12 @@ fn tidy(dir: &Path) {
 #[tokio::main]
 async fn main() {
     let dir = hanse_testkit::repo_path("consensus/tests/golden").join(format!("level-{MAX_LEVEL}"));
-    if dir.exists() {
-        std::fs::remove_dir_all(&dir).unwrap();
-    }
-    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::create_dir(&dir).expect("the files of a level are frozen once they exist");
 
     let data = dir.join("data");
     first_run(&data).await;
     let text = second_run(&data).await;
+    save_snapshots(&dir).await;
     tidy(&data);
 
     std::fs::write(dir.join("expected.txt"), &text).unwrap();

@@ -4,6 +4,7 @@
 //! `examples/golden.rs` writes one directory per feature level in `tests/golden`.
 
 mod describe;
+mod snapshot;
 
 use describe::{Server, describe};
 use hanse_consensus::GROUPS;
