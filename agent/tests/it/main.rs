@@ -5,6 +5,7 @@
 mod api_proxy;
 mod conformance;
 mod isolation;
+mod layout;
 mod processes;
 mod readiness_gate;
 mod store_service;

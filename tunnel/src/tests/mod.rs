@@ -25,6 +25,7 @@ mod bodies;
 mod certificates;
 mod enrolment;
 mod fallback;
+mod golden;
 mod keep_alives;
 mod nodes;
 mod peers;
