@@ -3,6 +3,7 @@
 use super::host_access::host_access;
 use super::vcluster::{self, Release};
 use super::{AdoptionError, bindings, list, path};
+use crate::connected_cluster::backend_names::{self, Collision};
 use crate::connected_cluster::host_limits::ACTIVE_PODS;
 use crate::connected_cluster::host_namespace;
 use crate::external::SERVICE_SELECTOR;
@@ -22,6 +23,8 @@ pub(super) struct Findings {
     pub(super) privileged_bindings: Vec<String>,
     /// The name of a pod that reaches its node, and by what means.
     privileged_pod: Option<(String, &'static str)>,
+    /// A backend of its Ingresses that has the same name as one of another namespace.
+    collision: Option<Collision>,
     /// Its vCluster with the Kubernetes version, or why that cannot be adopted. `None` if it has no vCluster.
     pub(super) vcluster: Option<Result<(Release, Version), String>>,
 }
@@ -33,6 +36,7 @@ impl Findings {
             namespace,
             privileged_bindings: Vec::new(),
             privileged_pod: None,
+            collision: None,
             vcluster: None,
         };
         // The contents of another owner's namespace must not choose the agent's peers.
@@ -47,6 +51,8 @@ impl Findings {
         findings.privileged_pod = privileged
             .first()
             .and_then(|pod| Some((pod.name_any(), host_access(pod)?)));
+
+        findings.collision = Box::pin(backend_names::find_collision(api, &name)).await?;
 
         let services = Selection::<Service>::of(Some(&name)).labels(SERVICE_SELECTOR);
         let is_main = |service: &Service| service.labels().get("release") == Some(&service.name_any());
@@ -85,6 +91,12 @@ impl Findings {
             blockers.push(format!(
                 "the pod {pod} has {means}, so the project's members could reach the node and the pods of others \
                  through it; move it to another namespace, or remove that"
+            ));
+        }
+        if let Some(Collision { service, other }) = &self.collision {
+            blockers.push(format!(
+                "Traefik confuses its Service {service} with one in the namespace {other}, so the project's members \
+                 could get that one's requests; rename the Service, and change the Ingresses that lead to it"
             ));
         }
 

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::config::LimitsConfig;
+use crate::connected_cluster::backend_names;
 use crate::connected_cluster::host_limits::await_policy;
 use crate::connected_cluster::host_namespace::OwnerKind;
 use base64::Engine as _;
@@ -74,38 +75,81 @@ async fn assert_refused(claim: Claim<'_>, expected: &str) {
     assert_eq!(metadata(claim.api, claim.namespace).await, before);
 }
 
-async fn ingress_cannot_name_the_backend_of_another_namespace(api: &ApiClient) {
-    let adoption = create(api, "blog", json!({})).await;
-    create(api, "blog-a-b", json!({})).await;
+fn ingresses(namespace: &str) -> String {
+    format!("/apis/networking.k8s.io/v1/namespaces/{namespace}/ingresses")
+}
+
+/// Returns an Ingress with the name of `service`. `port` is a number or a name.
+fn ingress(service: &str, port: &str) -> Value {
+    let port = match port.parse::<u16>() {
+        Ok(number) => json!({"number": number}),
+        Err(_) => json!({"name": port}),
+    };
+    let backend = json!({"service": {"name": service, "port": port}});
+    let http = json!({"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]});
+    let rules = json!([{"host": "own.test"}, {"host": "own.test", "http": http}]);
+    json!({"metadata": {"name": service}, "spec": {"rules": rules}})
+}
+
+/// Creates a namespace that may have Ingresses, with one for each of `services`.
+async fn create_site(api: &ApiClient, name: &str, services: &[&str]) -> Adoption {
+    let adoption = create(api, name, json!({})).await;
     let domains = json!({"metadata": {"annotations": {"allow.hanse.dev/ingress_domains": "own.test"}}});
-    api.merge(&path("blog"), &domains).await.unwrap();
+    api.merge(&path(name), &domains).await.unwrap();
+
+    for service in services {
+        api.create(&ingresses(name), &ingress(service, "80")).await.unwrap();
+    }
+    adoption
+}
+
+async fn ingress_cannot_name_the_backend_of_another_namespace(api: &ApiClient) {
+    let outer = create_site(api, "blog", &["a-b-early"]).await;
+    let inner = create_site(api, "blog-a-b", &["early"]).await;
+    create_site(api, "blog-unmanaged", &[]).await;
+
+    assert_refused(
+        claim(api, "blog", &outer),
+        "a-b-early with one in the namespace blog-a-b",
+    )
+    .await;
+    assert_refused(claim(api, "blog-a-b", &inner), "early with one in the namespace blog,").await;
+    let early = format!("{}/early", ingresses("blog-a-b"));
+    api.delete_with(&early, &json!({})).await.unwrap();
     assert!(plan_for(api, "blog").await.warnings.concat().contains("own.test"));
 
-    let claim = claim(api, "blog", &adoption);
-    claim.commit(&claim.check().await.unwrap().unwrap()).await.unwrap();
+    for claim in [claim(api, "blog", &outer), claim(api, "blog-a-b", &inner)] {
+        claim.commit(&claim.check().await.unwrap().unwrap()).await.unwrap();
+    }
+    let known = Box::pin(backend_names::reserve(api, "eu")).await.unwrap();
+    assert_eq!(known, [outer.namespace_uid, inner.namespace_uid].into());
     let config = LimitsConfig::default();
     Box::pin(await_policy(api, "eu", &config, &path("blog"))).await.unwrap();
 
-    for (service, port, is_allowed) in [
-        ("web", json!({"number": 80}), true),
-        ("a-board", json!({"number": 80}), true),
-        ("a-b-web", json!({"number": 80}), false),
-        ("a--b-web", json!({"number": 80}), false),
-        ("a", json!({"name": "b-web-80"}), false),
+    for (namespace, service, port, is_allowed) in [
+        ("blog", "web", "80", true),
+        ("blog", "a-board", "80", true),
+        ("blog", "a-b", "80", true),
+        ("blog", "a-b-web", "80", false),
+        ("blog", "a--b-web", "80", false),
+        ("blog", "a", "b-web-80", false),
+        ("blog", "unmanaged-web", "http", false),
+        ("blog-a-b", "web", "80", true),
+        ("blog-a-b", "early", "8080", true),
+        ("blog-a-b", "early", "80", false),
     ] {
-        let backend = json!({"service": {"name": service, "port": port}});
-        let http = json!({"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]});
-        let ingress = json!({"metadata": {"name": "a"}, "spec": {"rules": [{"host": "own.test", "http": http}]}});
-        let collection = "/apis/networking.k8s.io/v1/namespaces/blog/ingresses?dryRun=All";
+        let collection = format!("{}?dryRun=All", ingresses(namespace));
+        let outcome = api.create(&collection, &ingress(service, port)).await;
 
-        let refusal = api
-            .create(collection, &ingress)
-            .await
-            .err()
-            .map(|error| error.to_string());
-        let is_confusable = refusal.as_ref().map(|message| message.contains("must not begin with"));
+        let refusal = outcome.err().map(|error| error.to_string());
+        let is_confusable = refusal.as_ref().map(|message| message.contains("could be confused"));
         assert_eq!(is_confusable, (!is_allowed).then_some(true), "{service}: {refusal:?}");
     }
+
+    // An Ingress can keep a backend that it had before the inner namespace existed.
+    let earlier = format!("{}/a-b-early", ingresses("blog"));
+    let change = json!({"spec": {"ingressClassName": "other"}});
+    api.merge(&earlier, &change).await.unwrap();
 }
 
 async fn plan_lists_rejected_pods_and_changes_nothing(api: &ApiClient) {

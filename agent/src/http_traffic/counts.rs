@@ -1,6 +1,7 @@
 //! Derives from the request counters of Traefik and ingress-nginx when each site was last used.
 
 use super::routes::Routes;
+use crate::connected_cluster::backend_names::traefik_name;
 use hanse_api::fleet::intent::{HttpCounting, MAX_MESSAGE_BYTES, printable_prefix};
 use hanse_api::prometheus_text::read_series;
 use hanse_api::tenants::http_traffic::MAX_USER_AGENTS;
@@ -182,15 +183,9 @@ fn prefixes(namespace: &str, routes: &Routes) -> Vec<String> {
     prefixes
 }
 
-/// Returns `text` with one hyphen between its words.
-fn traefik_name(text: &str) -> String {
-    let words = text.split(|c: char| !c.is_alphanumeric());
-    Vec::from_iter(words.filter(|word| !word.is_empty())).join("-")
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::routes::Backend;
+    use crate::connected_cluster::ingresses::Backend;
     use super::*;
 
     fn traefik(service: &str, value: u32) -> String {

@@ -14,6 +14,7 @@ mod storage;
 
 use self::storage::{StorageLimits, TOO_MANY_EVENTS};
 use crate::config::LimitsConfig;
+use crate::connected_cluster::backend_names;
 use crate::connected_cluster::host_namespace::{Owner, OwnerKind};
 use crate::connected_cluster::storage_meter::{Pause, StorageMeter, WRITES_PAUSED};
 use crate::tenant::Host;
@@ -131,7 +132,16 @@ impl<'a> NamespaceLimits<'a> {
         if !self.config().admission_policy {
             return Ok(());
         }
-        policy::probe(&self.api().await, self.owner.cluster, &path(desired)).await
+
+        let api = self.api().await;
+        let uid = api.get_metadata(&path(desired)).await?.uid;
+        let mut applied = self.host.applied_policy.lock().await;
+        if !applied.known_namespaces.contains(&uid) {
+            applied.known_namespaces = Box::pin(backend_names::reserve(&api, self.owner.cluster)).await?;
+        }
+        drop(applied);
+
+        policy::probe(&api, self.owner.cluster, &path(desired)).await
     }
 
     /// Runs `work` while no pass repairs the limits.
@@ -333,9 +343,22 @@ impl<'a> NamespaceLimits<'a> {
 
     async fn apply_policy(&self, api: &ApiClient) -> Result<Vec<String>, LimitsError> {
         let mut applied = self.host.applied_policy.lock().await;
-        if self.host.clock.mono() >= applied.expires_at {
-            applied.reserved_classes = policy::apply(api, self.owner.cluster, self.config()).await?;
-            applied.expires_at = self.host.clock.mono() + POLICY_TTL;
+        if self.host.clock.mono() < applied.expires_at {
+            return Ok(applied.reserved_classes.clone());
+        }
+
+        applied.reserved_classes = policy::apply(api, self.owner.cluster, self.config()).await?;
+        applied.expires_at = self.host.clock.mono() + POLICY_TTL;
+
+        // A failure may concern another namespace, so it must not stop the quotas of this one.
+        if self.config().admission_policy {
+            match Box::pin(backend_names::reserve(api, self.owner.cluster)).await {
+                Ok(known) => applied.known_namespaces = known,
+                Err(error) => {
+                    self.host.limit_failures.inc();
+                    tracing::warn!(%error, "failed to reserve the names of Ingress backends");
+                }
+            }
         }
         Ok(applied.reserved_classes.clone())
     }

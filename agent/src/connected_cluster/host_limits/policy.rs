@@ -13,7 +13,6 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// User as whom the agent writes these objects, and the name of its ClusterRole and binding. The agent grants that role
 /// itself, because an automatic upgrade replaces only its image.
@@ -23,8 +22,6 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 const PRIORITY_CLASSES: &str = "/apis/scheduling.k8s.io/v1/priorityclasses";
 /// Priority of control planes. It keeps ordinary pods from preempting them.
 const CONTROL_PLANE_PRIORITY: u32 = 1_000_000;
-/// Maximum number of namespaces whose names are compared. Kubernetes supports 10,000.
-const MAX_NAMESPACES: usize = 50_000;
 /// The taints below `node.kubernetes.io/` that Kubernetes makes every pod, or every pod of a DaemonSet, tolerate.
 const NODE_TAINTS: [&str; 6] = [
     "not-ready",
@@ -72,40 +69,9 @@ fn spec(yaml: &str, cluster: &str, mut variables: Vec<Value>) -> Result<Value, A
     Ok(spec)
 }
 
-/// Returns how the names of other `namespaces` continue the name of each, as in `team: [a-]` for `team-a`.
-///
-/// Traefik names a backend `NAMESPACE-SERVICE-PORT`, and reduces each run of hyphens to one. So the Service `a-web` of
-/// `team` would get the traffic of the Service `web` of `team-a`.
-fn nested_names(namespaces: &[String]) -> BTreeMap<&str, Vec<String>> {
-    let words = |name: &str| {
-        String::from_iter(
-            name.split('-')
-                .filter(|word| !word.is_empty())
-                .flat_map(|word| [word, "-"]),
-        )
-    };
-    let sorted = BTreeSet::from_iter(namespaces.iter().map(|name| (words(name), name.as_str())));
-
-    let mut nested = BTreeMap::<&str, Vec<String>>::new();
-    for (prefix, name) in &sorted {
-        for (longer, other) in sorted.range((prefix.clone(), "")..) {
-            let Some(rest) = longer.strip_prefix(prefix) else { break };
-            if other != name {
-                nested.entry(name).or_default().push(rest.to_owned());
-            }
-        }
-    }
-    nested
-}
-
 /// Returns the policies for the namespaces of `cluster`. An API server learns of them in this order, so [`probe`] needs
 /// to find only the last.
-fn policies(
-    cluster: &str,
-    config: &LimitsConfig,
-    allow: &AllowList,
-    namespaces: &[String],
-) -> Result<[Policy; 3], ApiError> {
+fn policies(cluster: &str, config: &LimitsConfig, allow: &AllowList) -> Result<[Policy; 3], ApiError> {
     let limits = StorageLimits::new(config);
     let reserve = vec![variable("counts", &json!(limits.counts()).to_string())];
     let storage = vec![
@@ -118,7 +84,6 @@ fn policies(
     let mut general = vec![
         variable("max_grace", &config.max_grace_period_seconds.to_string()),
         variable("other_devices", &json!(OTHER_DEVICES).to_string()),
-        variable("nested_names", &format!("dyn({})", json!(nested_names(namespaces)))),
     ];
     for (name, list) in json!(allow).as_object().into_iter().flatten() {
         general.push(allowed(name, list));
@@ -196,9 +161,6 @@ async fn classes<K: DeserializeOwned>(api: &ApiClient, path: &str) -> Result<Vec
 
 /// Creates or repairs the objects. Returns the PriorityClasses that only control planes can have.
 pub(super) async fn apply(api: &ApiClient, cluster: &str, config: &LimitsConfig) -> Result<Vec<String>, LimitsError> {
-    let namespaces = api.list("/api/v1/namespaces", MAX_NAMESPACES).await?;
-    let namespaces = Vec::from_iter(namespaces.into_iter().map(|metadata| metadata.name));
-
     let api = manager(api, config).await?;
     let mut priorities: Vec<PriorityClass> = classes(&api, PRIORITY_CLASSES).await?;
     let mut reserved = Vec::from_iter(priorities.iter().map(ResourceExt::name_any));
@@ -224,7 +186,7 @@ pub(super) async fn apply(api: &ApiClient, cluster: &str, config: &LimitsConfig)
         .extend(NODE_TAINTS.map(|taint| format!("node.kubernetes.io/{taint}")));
     reserved.retain(|name| !allow.priority_classes.contains(name));
 
-    for policy in policies(cluster, config, &allow, &namespaces)? {
+    for policy in policies(cluster, config, &allow)? {
         install(&api, policy, config.admission_policy).await?;
     }
     Ok(reserved)

@@ -1,5 +1,5 @@
 # The spec of the ValidatingAdmissionPolicy for vClusters and spaces. `policy.rs` adds the namespace selector, and the
-# variables max_grace, other_devices, nested_names and one for each list of `AllowList`.
+# variables max_grace, other_devices and one for each list of `AllowList`.
 #
 # An update is checked only for what it adds, so that older objects can still be changed and deleted.
 failurePolicy: Fail
@@ -75,8 +75,23 @@ variables:
       'cni.projectcalico.org/floating', 'cni.projectcalico.org/allowed', 'iam.amazonaws.com/', 'external-dns.',
       'nfs.io/', 'trident.netapp.io/import'].exists(prefix, key.startsWith(prefix))) &&
       !variables.annotations.exists(allowed, key == allowed || allowed.endsWith('/') && key.startsWith(allowed)))
-  - name: foreignPrefixes
-    expression: "request.namespace in variables.nested_names ? variables.nested_names[request.namespace] : dyn([])"
+  # The backends of the new and of the old Ingress, as `backend_names.rs` names them.
+  - name: backends
+    expression: >-
+      [variables.new, variables.old].map(ingress, ingress.?spec.?rules.orValue([]).map(rule,
+      rule.?http.?paths.orValue([]).filter(path, has(path.backend.service)).map(path,
+      (string(path.backend.service.name) + '-' + (has(path.backend.service.port.name) ?
+      string(path.backend.service.port.name) : string(path.backend.service.port.number)))
+      .split('-').filter(word, word != '').join('-')).join(',')).join(',').split(','))
+  - name: reservedBackends
+    expression: namespaceObject.metadata.?annotations[?'hanse.dev/reserved-backends'].orValue('').split(',')
+  # A backend of another namespace has at least two words after that one's name: a Service and a port.
+  - name: confusableBackends
+    expression: >-
+      variables.kind != 'Ingress' || variables.reservedBackends == [''] ? [] :
+      variables.backends[0].filter(backend, backend != '' && variables.reservedBackends.exists(reserved,
+      reserved == backend || reserved.endsWith('*') && backend.startsWith(reserved.replace('*', '')) &&
+      size(backend.split('-')) > size(reserved.split('-'))) && !(backend in variables.backends[1]))
   - name: deletionGraces
     expression: >-
       request.kind.kind == 'Pod' && request.operation == 'DELETE' && has(request.options.gracePeriodSeconds) ?
@@ -218,14 +233,9 @@ validations:
       variables.ingress_domains.exists(d, d != '' &&
       ('.' + host).endsWith('.' + d.replace('{namespace}', request.namespace)))))
   - messageExpression: >-
-      'the Service of an Ingress must not begin with [' + variables.foreignPrefixes.map(p, string(p)).join(', ') +
-      '], like those of another namespace; rename it'
-    expression: >-
-      variables.kind != 'Ingress' || variables.new.spec == variables.old.?spec.orValue({}) ||
-      variables.foreignPrefixes.all(prefix, variables.new.spec.?rules.orValue([]).all(rule,
-      rule.?http.?paths.orValue([]).all(path, !has(path.backend.service) ||
-      !((string(path.backend.service.name) + '-' + string(path.backend.service.?port.?name.orValue('')))
-      .split('-').filter(word, word != '').join('-') + '-').startsWith(prefix))))
+      'the Service and port ' + variables.confusableBackends[0] +
+      ' could be confused with those of a namespace with a similar name; rename the Service'
+    expression: size(variables.confusableBackends) == 0
   - messageExpression: >-
       'spec.storageClassName must be one of [' + variables.storage_classes.map(c, string(c)).join(', ') +
       "]; ask the cluster's administrator for others"
