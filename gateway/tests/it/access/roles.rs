@@ -230,7 +230,7 @@ async fn create_role(fixture: &Fixture, name: &str, rules: Value, labels: Value)
 }
 
 #[tokio::test]
-async fn only_another_administrator_can_remove_the_group_of_administrators() {
+async fn only_another_administrator_can_remove_the_rights_of_an_administrator() {
     let fixture = Fixture::start().await;
     let admin = fixture.admin();
     let exported = json!({ "spec": { "groups": ["system:masters"] } });
@@ -240,6 +240,14 @@ async fn only_another_administrator_can_remove_the_group_of_administrators() {
 
     fixture.user("second", &[GROUP_ADMINS]).await;
     admin.merge(&format!("{API}/users/second"), &exported).await.ok();
+
+    let bob = format!("{API}/users/bob");
+    let with_role = json!({ "spec": { "clusterRoles": [{ "name": "loft-management-admin" }] } });
+    let without_role = json!({ "spec": { "clusterRoles": null } });
+    admin.merge(&bob, &with_role).await.ok();
+    let status = fixture.bob().merge(&bob, &without_role).await.fails(403);
+    assert!(status.to_string().contains("another administrator"), "{status}");
+    admin.merge(&bob, &without_role).await.ok();
 }
 
 #[tokio::test]

@@ -112,11 +112,11 @@ impl TypedKind for Users {
         let after = &change.new.spec;
 
         let is_own = change.old.name() == authz.principal.user;
-        if is_own && has_admin_group(before) && !has_admin_group(after) {
+        if is_own && is_administrator(before) && !is_administrator(after) {
             let message = format!(
-                "User {:?} cannot remove the group {GROUP_ADMINS:?} from their own user, because that could lock them \
-                 out; keep it in spec.groups, leave this user out of the manifest, or let another administrator \
-                 remove it",
+                "User {:?} cannot remove their own rights as an administrator, because that could lock them out; keep \
+                 {GROUP_ADMINS:?} in spec.groups or {MANAGEMENT_ADMIN:?} in spec.clusterRoles, leave this user out of \
+                 the manifest, or let another administrator make the change",
                 authz.principal.user
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
@@ -157,8 +157,11 @@ impl TypedKind for Users {
     }
 }
 
-fn has_admin_group(spec: &UserSpec) -> bool {
-    spec.groups.iter().any(|group| group == GROUP_ADMINS)
+/// Returns true if the user's own object makes them an administrator.
+fn is_administrator(spec: &UserSpec) -> bool {
+    let has_group = spec.groups.iter().any(|group| group == GROUP_ADMINS);
+    let has_role = spec.cluster_roles.iter().any(|role| role.name == MANAGEMENT_ADMIN);
+    has_group || has_role
 }
 
 /// Returns the state of the accounts with which the user who has this UID has logged in. It is omitted if it cannot be
