@@ -25,6 +25,7 @@ const CLUSTER: &str = "prod-us";
 /// Calls `tests` with the home of a temporary installation, or of the one that the user has named in the environment.
 pub(super) fn with_installation(tests: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     programs::vcluster()?;
+    programs::informer()?;
     local_node::ensure_control_plane()?;
     let hanse = build::under_test(Profile::Dev)?;
     if let Some(home) = std::env::var_os(HOME_VARIABLE).map(PathBuf::from) {
