@@ -4,7 +4,8 @@ use super::helm_tenants::member;
 use super::sites::{LIMIT, Sites};
 use anyhow::Result;
 use hanse_e2e::connected::{BUSYBOX, CLUSTER};
-use hanse_e2e::{Installation, MANAGEMENT};
+use hanse_e2e::{Installation, MANAGEMENT, ensure_fails};
+use serde_json::json;
 
 const TEMPLATE: &str = r#"
 apiVersion: management.loft.sh/v1
@@ -16,7 +17,7 @@ spec:
       values: "sync: {toHost: {ingresses: {enabled: true}}}"
 "#;
 
-/// A web server at NAME.site.test, which responds with `this is NAME`.
+/// A web server at NAME.site.test, which responds with `this is NAME!`.
 const SITE: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
@@ -30,7 +31,7 @@ spec:
       containers:
         - name: web
           image: IMAGE
-          command: [sh, -c, "echo this is NAME >/index.html; exec httpd -f -p 8080 -h /"]
+          command: [sh, -c, "echo this is NAME! >/index.html; exec httpd -f -p 8080 -h /"]
           readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}
 ---
 apiVersion: v1
@@ -108,4 +109,44 @@ fn site_stays_awake_under_requests_sleeps_without_and_wakes_on_one() -> Result<(
         ))?;
     }
     Ok(())
+}
+
+/// Traefik gives the Service `a-web` of `nested` and the Service `web` of `nested-a` the same name.
+#[test]
+fn sites_in_namespaces_with_nested_names_get_only_their_own_requests() -> Result<()> {
+    let sites = Sites::start("default")?;
+    let admin = &sites.admin;
+    let create_space = |name: &str| {
+        let cluster_ref = json!({"cluster": CLUSTER, "namespace": name});
+        let space = json!({
+            "apiVersion": "management.loft.sh/v1", "kind": "SpaceInstance",
+            "metadata": {"name": name, "namespace": "p-default"},
+            "spec": {"clusterRef": cluster_ref, "template": {}},
+        });
+        admin.defer(&format!("kubectl --context {MANAGEMENT} -n p-default delete spaceinstance {name}"));
+        admin.apply(MANAGEMENT, &space)?;
+        sites.wait_for_field(&format!("spaceinstance/{name}"), ".status.phase", "Ready")?;
+        admin.run(&format!(
+            "hanse space connect {name} --kubeconfig {name}.yaml
+             kubectl --context {CLUSTER} annotate namespace {name} allow.hanse.dev/ingress_domains=site.test"
+        ))
+    };
+    let publish = |space: &str, service: &str| {
+        let site = SITE.replace("IMAGE", BUSYBOX).replace("NAME", space);
+        admin.write("site.yaml", site.replace("web", service))?;
+        admin.run(&format!("kubectl --kubeconfig {space}.yaml apply -f site.yaml"))
+    };
+
+    create_space("nested")?;
+    publish("nested", "a-web")?;
+    sites.wait_for_page("nested", "firefox", "this is nested!")?;
+
+    // Neither waits for the agent's next pass.
+    create_space("nested-a")?;
+    ensure_fails(publish("nested", "a-shop"), "could be confused")?;
+    ensure_fails(publish("nested-a", "web"), "could be confused")?;
+
+    publish("nested-a", "shop")?;
+    sites.wait_for_page("nested-a", "firefox", "this is nested-a!")?;
+    sites.wait_for_page("nested", "firefox", "this is nested!")
 }
