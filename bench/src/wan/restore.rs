@@ -5,13 +5,15 @@ use crate::distance::TENANTS;
 use crate::measure::requests::{API, get, poll, post};
 use crate::snapshot::fill;
 use anyhow::{Context as _, Result, ensure};
+use hanse_api::Timestamp;
 use hanse_api::services::Snapshot;
 use hanse_api::services::history::ChangeArchive;
 use hanse_api::services::restore::{RestorePhase, RestoreStatus};
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_base::clock::{Clock as _, SystemClock};
 use hanse_chaos_tests::lab::Access;
 use kube::Client;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -19,9 +21,15 @@ use tokio::time::sleep;
 const NAME: &str = "shop";
 /// Time in which a change is archived, with a margin.
 const ARCHIVE_TIME: Duration = Duration::from_secs(70);
+/// Time for which numbered writes are made, and the pause between two.
+const WRITING_TIME: Duration = Duration::from_secs(30);
+const WRITE_PAUSE: Duration = Duration::from_millis(50);
+/// Number of times among those writes that are restored.
+const RESTORED_TIMES: usize = 3;
 /// Names of the results that have a target.
 pub(super) const IDLE_UPLOADS: &str = "Archived while idle (bytes)";
 pub(super) const LAG: &str = "Time until a change is archived (s)";
+pub(super) const PRECISION: &str = "Error of a restored time (s)";
 pub(super) const STOP: &str = "Restore without a safety snapshot, stopped (s)";
 
 /// Calls `add` with the system, the region and the figures of each measurement.
@@ -42,6 +50,7 @@ pub(super) async fn measure(
 
     let client = access.tenant_client(region, PROJECT, NAME)?;
     add(HANSE, region, time_archive(access, &client).await?);
+    add(HANSE, region, measure_precision(access, &client).await?);
 
     // Otherwise the history would take its snapshots of the data during the measurements.
     std::fs::write(values.path(), "snapshots: {auto: {historyHours: 0}}")?;
@@ -105,6 +114,48 @@ async fn time_archive(access: &Access, client: &Client) -> Result<Figures> {
         (IDLE_UPLOADS.to_owned(), uploaded as f64),
         (LAG.to_owned(), started.elapsed().as_secs_f64()),
     ])
+}
+
+/// One of the numbered writes of [`measure_precision`].
+struct Write {
+    sent: Timestamp,
+    acknowledged: Timestamp,
+}
+
+/// Restores times in a series of writes, and measures how far the restored state is from each.
+async fn measure_precision(access: &Access, client: &Client) -> Result<Figures> {
+    let clock = SystemClock::new();
+    let started = Instant::now();
+    let mut writes = Vec::new();
+    while started.elapsed() < WRITING_TIME {
+        let metadata = json!({ "name": format!("write-{}", writes.len()), "labels": { "numbered": "" } });
+        let sent = clock.wall();
+        post(client, CONFIG_MAPS, json!({ "metadata": metadata })).await?;
+        writes.push(Write {
+            sent,
+            acknowledged: clock.wall(),
+        });
+        sleep(WRITE_PAUSE).await;
+    }
+
+    let mut largest = Duration::ZERO;
+    for index in 1..=RESTORED_TIMES {
+        let write = &writes[index * writes.len() / (RESTORED_TIMES + 1)];
+        let time = write.sent.floor_to_second();
+        hanse(access, &format!("snapshot restore {NAME} --at {time} --yes")).await?;
+
+        let numbered = format!("{CONFIG_MAPS}?labelSelector=numbered");
+        let list: Value = serde_json::from_str(&poll(async || get(client, &numbered).await).await?)?;
+        let count = list["items"].as_array().context("the list has no items")?.len();
+
+        // A write takes effect at some time between its request and its response, so this is an upper bound.
+        let last_present = writes[..count].last().context("no write was restored")?;
+        let first_missing = writes.get(count).context("all writes were restored")?;
+        let too_new = last_present.acknowledged.since(time);
+        let too_old = time.since(first_missing.sent);
+        largest = largest.max(too_new).max(too_old);
+    }
+    Ok(vec![(PRECISION.to_owned(), largest.as_secs_f64())])
 }
 
 /// Waits until the status of the restore satisfies `holds`, and returns it.

@@ -1,7 +1,7 @@
 //! The targets of `wan`, which `docs/bench/distance.md` lists. The slowest region counts.
 
 use super::groups::{IDLE_CPU, MULTI_REGION, PAUSE, REGIONAL};
-use super::restore::{IDLE_UPLOADS, LAG, STOP};
+use super::restore::{IDLE_UPLOADS, LAG, PRECISION, STOP};
 use super::{BASELINE, CREATE, HANSE, Operation, Options, WAKE};
 use crate::measure::Targets;
 use crate::measure::curves::Curves;
@@ -59,7 +59,7 @@ fn check_groups(curves: &Curves) -> Targets {
 
 fn check_restore(curves: &Curves) -> Targets {
     let mut targets = Targets::default();
-    for (title, limit) in [(IDLE_UPLOADS, 0.0), (LAG, 60.0), (STOP, 5.0)] {
+    for (title, limit) in [(IDLE_UPLOADS, 0.0), (LAG, 60.0), (PRECISION, 5.0), (STOP, 5.0)] {
         targets.at_most(title, curves.highest(title, HANSE, RTT), limit);
     }
     targets
