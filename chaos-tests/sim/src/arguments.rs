@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub(crate) const DEFAULT_SEEDS: u64 = 20;
 
 /// The names of the workloads.
-const WORKLOAD_NAMES: [&str; 10] = [
+const WORKLOAD_NAMES: [&str; 11] = [
     "mixed",
     "sleep",
     "placement",
@@ -17,6 +17,7 @@ const WORKLOAD_NAMES: [&str; 10] = [
     "maintenance",
     "keyring",
     "standby",
+    "adoption",
     "history",
 ];
 

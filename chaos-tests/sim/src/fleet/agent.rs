@@ -1,18 +1,25 @@
 //! The fake agents. Each follows the real merge of its intents, runs fake control planes, and reports on them.
 
-use super::control_plane;
 use super::enrolment::keep_enrolled;
+use super::kubernetes::{CHART_VERSION, Kubernetes};
 use super::network::{self, servers_of};
-use super::state::{Agent, CLUSTERS, ControlPlane, Enrolment, REGIONS, RELEASES, Session, agent, fleet, key_ids, wall};
+use super::state::{
+    Agent, CLUSTERS, ControlPlane, Enrolment, KUBERNETES_CLUSTERS, REGIONS, RELEASES, Session, agent, fleet, key_ids,
+    wall,
+};
 use super::store_calls::Host;
-use crate::world::{machine, step_start};
+use super::{adoption, control_plane};
+use crate::world::{machine, random_millis, step_start};
 use anyhow::Result;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_agent::intent_store::{AcceptOutcome, IntentStore};
-use hanse_api::fleet::intent::{AgentReport, ApplyResult, TenantIntent, TenantReport, TenantState, UpgradeStage};
+use hanse_api::fleet::intent::{
+    AgentReport, ApplyResult, PodOffer, Runtime, TenantIntent, TenantReport, TenantState, UpgradeStage,
+};
 use hanse_server::simulated::Endpoints;
 use hanse_tunnel::{AgentEvents, AgentHub as _, Body, RequestHead, Settings, Target, UpgradeOutcome, empty_body};
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -26,11 +33,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Time without an acknowledged write after which a control plane is unhealthy.
 const UNHEALTHY_AFTER: Duration = Duration::from_secs(10);
+/// Range of the time in milliseconds that a step in a Kubernetes cluster takes.
+const KUBERNETES_STEP: std::ops::RangeInclusive<u64> = 200..=1500;
 
 /// Starts the agents of all connected clusters.
 pub(super) fn start_all() -> Result<()> {
     for (index, cluster) in CLUSTERS.map(|cluster| cluster.name).into_iter().enumerate() {
         std::fs::create_dir(cluster)?;
+        let is_in_kubernetes = fleet(|fleet| fleet.has_adoptions) && KUBERNETES_CLUSTERS.contains(&index);
         let agent = Agent {
             intents: IntentStore::open(Path::new(cluster).join("intent.json"), cluster)?,
             accepted: 0,
@@ -39,6 +49,7 @@ pub(super) fn start_all() -> Result<()> {
             is_down: false,
             enrolment: Enrolment::Enrolled,
             received_keys: BTreeSet::new(),
+            kubernetes: is_in_kubernetes.then(Kubernetes::default),
         };
         fleet(|fleet| fleet.agents.push(agent));
 
@@ -46,6 +57,9 @@ pub(super) fn start_all() -> Result<()> {
         spawn_local(keep_enrolled(index));
         spawn_local(keep_reporting(index, false));
         spawn_local(keep_reporting(index, true));
+        if is_in_kubernetes {
+            spawn_local(keep_adopting(index));
+        }
     }
     Ok(())
 }
@@ -61,9 +75,11 @@ impl AgentEvents for Connection {
     async fn request(&self, _server: &str, head: RequestHead, body: Body) -> http::Response<Body> {
         let region = CLUSTERS[self.agent].region;
         network::travel(self.server, region).await;
-        let response = match &head.target {
-            Target::Tenant { id } => control_plane::serve(self.agent, id, &head, body).await,
-            _ => control_plane::respond(404, &serde_json::json!({})),
+        let from_kubernetes = agent(self.agent, |agent| agent.kubernetes.as_ref()?.serve(&head.target));
+        let response = match (from_kubernetes, &head.target) {
+            (Some(found), _) => control_plane::respond(200, &found),
+            (None, Target::Tenant { id }) => control_plane::serve(self.agent, id, &head, body).await,
+            (None, _) => control_plane::respond(404, &json!({})),
         };
         network::travel(region, self.server).await;
         response
@@ -130,7 +146,10 @@ fn receive_intents(index: usize, server: usize) {
         let arrived = Vec::from_iter(in_flight.extract_if(.., |_, (sent_at, _)| *sent_at <= sent_before));
         for (_registry, (_sent_at, intent)) in arrived {
             match fleet.agents[index].intents.accept(&intent) {
-                Ok(AcceptOutcome::Stored) => record_intent(&mut fleet.agents[index]),
+                Ok(AcceptOutcome::Stored) => {
+                    record_intent(&mut fleet.agents[index]);
+                    adoption::check_intent(fleet, index);
+                }
                 Ok(AcceptOutcome::Stale) => {}
                 Err(error) => fleet.violate("intents", format_args!("{cluster} rejects one: {error}")),
             }
@@ -138,13 +157,36 @@ fn receive_intents(index: usize, server: usize) {
     });
 }
 
-/// Counts the intent that `agent` has just stored, and remembers the keys in it.
+/// Counts the intent that `agent` has just stored, remembers the keys in it, and passes on its vClusters.
 fn record_intent(agent: &mut Agent) {
     agent.accepted += 1;
 
     let tenants = agent.intents.last().into_iter().flat_map(|intent| &intent.tenants);
     let keys = tenants.filter_map(|tenant| tenant.pki.as_ref()).flat_map(key_ids);
     agent.received_keys.extend(keys);
+
+    if let Some((cluster, intent)) = agent.kubernetes.as_mut().zip(agent.intents.last()) {
+        cluster.follow(intent);
+    }
+}
+
+/// Adopts, releases and deletes the namespaces of a Kubernetes cluster.
+async fn keep_adopting(index: usize) {
+    loop {
+        sleep(random_millis(KUBERNETES_STEP)).await;
+        let releases = agent(index, |agent| {
+            if agent.is_stopped() {
+                return None;
+            }
+            let cluster = agent.kubernetes.as_mut()?;
+            cluster.advance(agent.intents.last()?);
+            Some(std::mem::take(&mut cluster.releases))
+        });
+
+        for release in releases.into_iter().flatten() {
+            fleet(|fleet| adoption::check_release(fleet, &release));
+        }
+    }
 }
 
 /// Starts and stops control planes, and changes their roles.
@@ -172,7 +214,7 @@ fn follow_intent(index: usize) {
             stays
         });
 
-        for tenant in desired.iter().filter(|tenant| tenant.pki.is_some()) {
+        for tenant in desired.iter().filter(|it| it.pki.is_some() && it.helm.is_none()) {
             let role = tenant.role;
             let previous_role = agent.control_planes.get(&tenant.tenant).map(|it| it.intent.role);
             if previous_role != Some(role) {
@@ -250,11 +292,23 @@ fn tenant_report(control_plane: &ControlPlane) -> TenantReport {
     }
 }
 
+/// Makes `report` that of an agent in `cluster`. Its fake control planes count as those of the `pod` runtime.
+fn add_kubernetes(report: &mut AgentReport, cluster: &Kubernetes) {
+    report.runtime = Runtime::Helm;
+    CHART_VERSION.clone_into(&mut report.default_chart_version);
+    report.pod = Some(PodOffer {
+        kubernetes_versions: report.kubernetes_versions.clone(),
+        default_kubernetes_version: report.default_kubernetes_version.clone(),
+    });
+    report.tenants.extend(cluster.tenant_reports());
+    report.spaces = Some(cluster.space_reports());
+}
+
 /// Returns the report for the management group, or those for the regional registries, by group.
 fn reports(index: usize, is_regional: bool) -> Vec<(Option<u32>, AgentReport)> {
     agent(index, |agent| {
         let intent = agent.intents.last();
-        let report = AgentReport {
+        let mut report = AgentReport {
             cluster: CLUSTERS[index].name.to_owned(),
             version: hanse_base::version().to_owned(),
             kubernetes_versions: RELEASES.map(str::to_owned).into(),
@@ -265,6 +319,9 @@ fn reports(index: usize, is_regional: bool) -> Vec<(Option<u32>, AgentReport)> {
             tenants: agent.control_planes.values().map(tenant_report).collect(),
             ..AgentReport::default()
         };
+        if let Some(cluster) = &agent.kubernetes {
+            add_kubernetes(&mut report, cluster);
+        }
         if !is_regional {
             return vec![(None, report)];
         }
@@ -292,7 +349,9 @@ async fn keep_reporting(index: usize, is_regional: bool) {
         let current = agent(index, |agent| {
             let control_planes = agent.control_planes.values();
             let states = Vec::from_iter(control_planes.map(|running| (state_of(running), running.is_drained())));
-            (!agent.is_stopped()).then_some((agent.accepted, states))
+            let cluster = agent.kubernetes.as_ref();
+            let adopted = cluster.map(|cluster| (cluster.tenant_reports(), cluster.space_reports()));
+            (!agent.is_stopped()).then_some((agent.accepted, states, adopted))
         });
         if current.is_none() || current == reported && step_start() < reported_at + REPORT_INTERVAL {
             continue;
@@ -313,7 +372,7 @@ async fn keep_reporting(index: usize, is_regional: bool) {
 async fn deliver(index: usize, group: Option<u32>, report: AgentReport) -> bool {
     let cluster = CLUSTERS[index].name;
     let region = CLUSTERS[index].region;
-    let bytes = Bytes::from(serde_json::json!(report).to_string());
+    let bytes = Bytes::from(json!(report).to_string());
 
     for server in servers_of(index) {
         let bytes = bytes.clone();

@@ -1,12 +1,15 @@
 //! What must become true once the faults have healed and the operations have ended.
 
 use super::client::{Client, HANSE, LOFT, pods, text};
-use super::state::{CLUSTERS, Enrolment, OWNER_PODS, PROJECT_PODS, PROJECTS, REGIONS, fleet, key_ids};
-use super::{availability, keyring, maintenance, point_in_time};
+use super::state::{
+    ADOPTING_PROJECT, CLUSTERS, Enrolment, OWNER_PODS, PROJECT_PODS, PROJECTS, REGIONS, fleet, key_ids,
+};
+use super::{adoption, availability, keyring, maintenance, point_in_time};
 use crate::world::{HOSTS, machine, step_start};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use hanse_api::fleet::placement_status::MAX_STANDBY_FAILURES;
 use hanse_api::fleet::{HostRole, PlacementStatus};
+use hanse_api::name::project_namespace;
 use hanse_state::pb::command::Ownership;
 use hanse_state::{GroupId, Store as _};
 use http::Method;
@@ -17,6 +20,8 @@ use tokio::time::sleep;
 
 /// Time within which each condition must hold. A move that makes no progress is aborted after five minutes.
 const LIMIT: Duration = Duration::from_secs(330);
+/// The same for a condition that needs only one request to a server and one step of an agent.
+const SHORT_LIMIT: Duration = Duration::from_secs(40);
 /// Age up to which a write shows that a control plane serves.
 const RECENT: Duration = Duration::from_secs(3);
 /// Time by which a project's bill may be short of its machines' time. Meters round, and clocks are skewed.
@@ -32,6 +37,10 @@ struct Running {
 
 /// Waits until `condition` holds, with growing pauses. The error begins with `check`.
 pub(super) async fn eventually<T>(check: &str, condition: impl AsyncFn() -> Result<T>) -> Result<T> {
+    within(LIMIT, check, condition).await
+}
+
+async fn within<T>(limit: Duration, check: &str, condition: impl AsyncFn() -> Result<T>) -> Result<T> {
     let began = step_start();
     loop {
         let error = match condition().await {
@@ -39,7 +48,7 @@ pub(super) async fn eventually<T>(check: &str, condition: impl AsyncFn() -> Resu
             Err(error) => error,
         };
         let waited = step_start() - began;
-        ensure!(waited < LIMIT, "{check}: {error:#}");
+        ensure!(waited < limit, "{check}: {error:#}");
         tracing::debug!("waiting: {error:#}");
         sleep(Duration::from_millis(250).max(waited / 8)).await;
     }
@@ -76,14 +85,29 @@ pub(super) async fn check() -> Result<()> {
     }
     eventually("leak", machines_match_claims).await?;
     eventually("two groups", async || one_group_each()).await?;
+    if fleet(|fleet| fleet.has_adoptions) {
+        check_adoptions().await?;
+    }
 
     eventually("stuck deletion", delete_tenants).await?;
     eventually("leak", empty_cloud).await?;
     eventually("unbilled", complete_bills).await
 }
 
+async fn check_adoptions() -> Result<()> {
+    eventually("stuck", adoption::settled).await?;
+    within(SHORT_LIMIT, "missed visitor", adoption::wake_all).await?;
+    eventually("stuck", adoption::settled).await?;
+    eventually("stuck deletion", adoption::delete_all).await?;
+    within(SHORT_LIMIT, "kept namespace", async || adoption::all_given_up()).await
+}
+
+/// Returns the tenant clusters that have a fake control plane. Adopted ones have none.
 pub(super) async fn tenants() -> Result<Vec<Value>> {
-    OPERATOR.list(&format!("{LOFT}/virtualclusterinstances")).await
+    let mut tenants = OPERATOR.list(&format!("{LOFT}/virtualclusterinstances")).await?;
+    let adopting = project_namespace(ADOPTING_PROJECT.name);
+    tenants.retain(|tenant| text(tenant, "/metadata/namespace") != adopting);
+    Ok(tenants)
 }
 
 /// Returns the path of `tenant` in the management API.

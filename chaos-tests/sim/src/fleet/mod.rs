@@ -8,8 +8,10 @@
 //! - `maintenance` has the requests and the checks of patch releases, and `keyring` those of the seal key.
 //!   `replacement` follows the plan for a lost region.
 //! - `point_in_time` compares restored pods with their `timeline`, and `availability` checks the recorded outages.
+//! - `adoption` has the checks of the namespaces that an agent adopts in a fake `kubernetes` cluster.
 //! - `budgets` counts the work of common operations.
 
+mod adoption;
 mod agent;
 mod availability;
 mod budgets;
@@ -22,6 +24,7 @@ mod enrolment;
 mod generator;
 mod history;
 mod keyring;
+mod kubernetes;
 mod maintenance;
 mod network;
 mod operations;
@@ -57,6 +60,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) fn run(history: &History) -> Result<String> {
     let latency = Duration::from_millis(pick(&[5, 25, 50]));
     fleet(|fleet| fleet.has_rare_heartbeats = rand::random_ratio(4, 5));
+    fleet(|fleet| fleet.has_adoptions = history.steps.iter().any(|step| step.action.is_about_adoption()));
 
     let steps = history.steps.clone();
     drive(latency, async move {

@@ -4,7 +4,7 @@ use super::client::{Client, HANSE, LOFT, text};
 use super::convergence::eventually;
 use super::enrolment::enrol;
 use super::operations::{members, quotas};
-use super::state::{CLOUD_MACHINES, CLUSTERS, PROJECTS, REGIONAL_GROUPS, REGIONS, fleet};
+use super::state::{ADOPTING_PROJECT, CLOUD_MACHINES, CLUSTERS, PROJECTS, REGIONAL_GROUPS, REGIONS, fleet};
 use crate::world::HOSTS;
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
@@ -31,6 +31,9 @@ pub(super) async fn prepare() -> Result<()> {
     })
     .await?;
     tokio::try_join!(create_infrastructure(), create_customers())?;
+    if fleet(|fleet| fleet.has_adoptions) {
+        create_adopting_project().await?;
+    }
 
     eventually("setup", async || {
         let groups = OPERATOR.list(&format!("{HANSE}/storegroups")).await?;
@@ -86,6 +89,18 @@ async fn create_customers() -> Result<()> {
         create(format!("{LOFT}/projects"), named(project.name, &spec))
     });
     try_join_all(projects).await.map(drop)
+}
+
+async fn create_adopting_project() -> Result<()> {
+    try_join_all(ADOPTING_PROJECT.users.map(create_user)).await?;
+
+    // The retention of a tenant cluster and the grace period of a space can end within a run.
+    let spec = json!({
+        "members": members(ADOPTING_PROJECT, 2), "limits": { "undelete-seconds": "60" },
+        "allowedClusters": [{ "name": "*" }], "requireTemplate": { "disabled": true },
+    });
+    let project = named(ADOPTING_PROJECT.name, &spec);
+    create(format!("{LOFT}/projects"), project).await.map(drop)
 }
 
 async fn create_user(user: &'static str) -> Result<()> {

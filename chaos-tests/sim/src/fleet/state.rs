@@ -1,5 +1,6 @@
 //! The layout of the installation, and what its clients and fakes have seen. The checks use nothing else.
 
+use super::kubernetes::Kubernetes;
 use super::timeline::Timeline;
 use crate::cluster::Fault;
 use crate::world::step_start;
@@ -39,6 +40,8 @@ pub(super) const CLUSTERS: [ConnectedCluster; 4] = [
         region: 2,
     },
 ];
+/// The indexes of those that are Kubernetes clusters in a history with adoptions. They are in different regions.
+pub(super) const KUBERNETES_CLUSTERS: [usize; 2] = [1, 2];
 /// The regional store groups.
 pub(super) const REGIONAL_GROUPS: [RegionalGroup; 2] = [
     RegionalGroup {
@@ -85,6 +88,12 @@ pub(super) const PROJECTS: [Project; 2] = [
         users: ["cy", "dee"],
     },
 ];
+
+/// The project of all adopted namespaces. It has no quotas, because those would rule out the adoption of a vCluster.
+pub(super) const ADOPTING_PROJECT: Project = Project {
+    name: "legacy",
+    users: ["eve", "fay"],
+};
 
 /// A name that one tenant cluster after another can have.
 #[derive(Clone, Copy, Debug)]
@@ -280,6 +289,8 @@ pub(super) struct Agent {
     pub(super) enrolment: Enrolment,
     /// The [`key_ids`] of all tenant clusters that it has ever been given.
     pub(super) received_keys: BTreeSet<String>,
+    /// Its cluster, if it runs in one instead of on a machine.
+    pub(super) kubernetes: Option<Kubernetes>,
 }
 
 impl Agent {
@@ -329,6 +340,28 @@ pub(super) struct Maintenance {
     pub(super) projects_with_sleep: BTreeSet<&'static str>,
 }
 
+/// What has been requested and seen of adopted namespaces. The sets have the UIDs of instances.
+#[derive(Debug, Default)]
+pub(super) struct Adoptions {
+    /// The index of the connected cluster of each namespace, by its UID.
+    pub(super) clusters: BTreeMap<String, usize>,
+    /// Those for which an administrator may have chosen `Delete`.
+    pub(super) deletable: BTreeSet<String>,
+    /// The UID of the namespace of each creation with `Delete` whose outcome is unknown, by a name for the request.
+    pub(super) unanswered: BTreeMap<String, String>,
+    /// Those that an administrator may have deleted.
+    pub(super) deleted_by_administrator: BTreeSet<String>,
+    /// Those that the API has shown as ready.
+    pub(super) completed: BTreeSet<String>,
+}
+
+impl Adoptions {
+    /// Returns true if an administrator may have chosen `Delete` for `instance`.
+    pub(super) fn may_delete(&self, instance: &str, namespace_uid: &str) -> bool {
+        self.deletable.contains(instance) || self.unanswered.values().any(|uid| uid == namespace_uid)
+    }
+}
+
 /// A change of the machines, which only the scenario's loop can make.
 #[derive(Debug)]
 pub(super) enum MachineChange {
@@ -341,6 +374,9 @@ pub(super) enum MachineChange {
 pub(super) struct Fleet {
     /// True if the servers have longer Raft timeouts than by default. Heartbeats are much of the cost of a run.
     pub(super) has_rare_heartbeats: bool,
+    /// True if the history has adoptions. Only then do [`KUBERNETES_CLUSTERS`] and [`ADOPTING_PROJECT`] apply.
+    pub(super) has_adoptions: bool,
+    pub(super) adoptions: Adoptions,
     /// The access key of each user.
     pub(super) keys: BTreeMap<&'static str, String>,
     /// One for each of [`CLUSTERS`].

@@ -172,13 +172,49 @@ fn outage_that_never_ends_is_caught() {
     history_catches(Bug::EndlessOutage, "stale availability:");
 }
 
+#[test]
+fn adoption_on_another_cluster_is_caught() {
+    planted_history_fails("forge_store", None, "moved adoption:");
+}
+
+#[test]
+fn deletion_that_no_administrator_has_chosen_is_caught() {
+    planted_history_fails("forge_policy", None, "deleted namespace:");
+}
+
+#[test]
+fn deletion_after_a_refused_adoption_is_caught() {
+    planted_history_fails("forge_completion", None, "deleted namespace:");
+}
+
+#[test]
+fn refused_adoption_that_is_retained_is_caught() {
+    planted_history_fails("forge_undelete", None, "retained adoption:");
+}
+
+#[test]
+fn release_by_a_controller_is_caught() {
+    planted_history_fails("forge_deletion", None, "unrequested release:");
+}
+
+#[test]
+fn namespace_that_outlives_its_space_is_caught() {
+    planted_history_fails("forge_removal", None, "kept namespace:");
+}
+
+#[test]
+fn sleep_that_no_visitor_ends_is_caught() {
+    planted_history_fails("forge_filter", None, "missed visitor:");
+}
+
 fn history_catches(bug: Bug, violation: &str) {
-    let history = format!(
-        "--history={}/planted/{}.txt",
-        repo_path(HISTORIES).display(),
-        bug.name()
-    );
-    let outcome = simulate(&[&history], Some(bug)).map_err(|error| error.to_string());
+    planted_history_fails(bug.name(), Some(bug), violation);
+}
+
+/// Without a `bug`, a step of the history plants the defect.
+fn planted_history_fails(name: &str, bug: Option<Bug>, violation: &str) {
+    let history = format!("--history={}/planted/{name}.txt", repo_path(HISTORIES).display());
+    let outcome = simulate(&[&history], bug).map_err(|error| error.to_string());
     let expected = format!("Error: {violation}");
     assert!(
         outcome.as_ref().is_err_and(|text| text.contains(&expected)),

@@ -4,6 +4,8 @@
 //! request may be rejected or get no response. Before it sends one that permits a loss, it must record that for the
 //! checks.
 
+mod adoptions;
+mod defects;
 mod faults;
 mod keys;
 mod moves;
@@ -115,8 +117,8 @@ pub(super) struct Action {
 
 impl Action {
     pub(super) fn named(name: &str) -> Option<Self> {
-        let mut all = [OPERATIONS, EXCLUSIVE_OPERATIONS, FAULTS, &[HEAL]].concat().into_iter();
-        all.find(|action| action.name == name)
+        let all = [OPERATIONS, EXCLUSIVE_OPERATIONS, FAULTS, DEFECTS, &[HEAL]].concat();
+        all.into_iter().find(|action| action.name == name)
     }
 
     /// Returns the time that a scripted fault needs without other faults. It is `None` for any other action.
@@ -128,6 +130,11 @@ impl Action {
     /// Returns true if its requests go to a tenant cluster's own API server.
     pub(super) fn is_about_pods(&self) -> bool {
         self.name.contains("_pod")
+    }
+
+    /// Returns true if it needs a Kubernetes cluster with the namespaces of teams.
+    pub(super) fn is_about_adoption(&self) -> bool {
+        self.name.contains("adopt")
     }
 }
 
@@ -188,6 +195,29 @@ pub(super) const EXCLUSIVE_OPERATIONS: &[Action] = &actions! {
     tenants::enable_history: 1,
     snapshots::restore_time: 4,
     outages::measure_outage: 1,
+    adoptions::adopt: 6,
+    adoptions::adopt_replaced: 3,
+    adoptions::allow_deletion: 3,
+    adoptions::delete_adopted: 8,
+    adoptions::expire_adopted: 2,
+    adoptions::sleep_adopted: 3,
+    adoptions::wake_adopted: 1,
+    adoptions::visit_adopted: 2,
+    adoptions::move_adopted: 2,
+    adoptions::migrate_adopted: 2,
+    adoptions::undelete_adopted: 5,
+    adoptions::purge_adopted: 2,
+};
+
+/// The planted defects, which only a saved history has.
+const DEFECTS: &[Action] = &actions! {
+    defects::forge_store: 0,
+    defects::forge_policy: 0,
+    defects::forge_completion: 0,
+    defects::forge_undelete: 0,
+    defects::forge_deletion: 0,
+    defects::forge_removal: 0,
+    defects::forge_filter: 0,
 };
 
 /// The faults. Each lasts until [`HEAL`]. Most mixed seeds have the first three.

@@ -123,7 +123,7 @@ pub(super) async fn enable_history(step: Step) -> Result<()> {
     patch_tenant(step, json!({ "spec": { "template": template } })).await
 }
 
-fn sleep_patch() -> Value {
+pub(super) fn sleep_patch() -> Value {
     json!({ "metadata": { "annotations": { FORCE: "true" } } })
 }
 
@@ -137,10 +137,14 @@ pub(super) async fn force_sleep(step: Step) -> Result<()> {
     patch_and_confirm(step, sleep_patch()).await
 }
 
-pub(super) async fn wake(step: Step) -> Result<()> {
+pub(super) fn wake_patch() -> Value {
     let now = (wall().as_millis() / 1000).to_string();
     let annotations = json!({ FORCE: null, LAST_ACTIVITY: now });
-    patch_tenant(step, json!({ "metadata": { "annotations": annotations } })).await
+    json!({ "metadata": { "annotations": annotations } })
+}
+
+pub(super) async fn wake(step: Step) -> Result<()> {
+    patch_tenant(step, wake_patch()).await
 }
 
 pub(super) async fn delete(step: Step) -> Result<()> {
