@@ -80,9 +80,9 @@ enum Suite {
     Autoscaling,
     /// Withheld logins and unread watches fail no request of another customer
     Fairness,
-    /// Snapshots and backups on a real S3 server, and interrupted restores
+    /// Snapshots and backups on a real S3 server and on emulators of Azure and GCS, and interrupted restores
     Snapshots,
-    /// Dashboards and alerts with a real Prometheus, usage, and webhooks
+    /// Dashboards and alerts with a real Prometheus, traces with a real collector, usage, and webhooks
     Monitoring,
     /// Tenant clusters respond through the gateway as they do directly, and get Argo CD's cluster Secrets
     Clients,
@@ -195,7 +195,12 @@ fn run_suite(suite: Suite, options: &Options, summary: &mut Summary) -> Result<(
                 run_tests(tests.env(vcluster::HOME_VARIABLE, home), options, summary)
             });
         }
-        Suite::Snapshots => drop(tools::programs::seaweedfs()?),
+        Suite::Snapshots => {
+            tools::programs::seaweedfs()?;
+            tools::npm::azurite()?;
+            tools::programs::fake_gcs_server()?;
+        }
+        Suite::Monitoring => drop(tools::programs::otelcol()?),
         Suite::Integrations => tools::integrations::ensure()?,
         Suite::Clouds => tools::integrations::ensure_clouds()?,
         Suite::Soak | Suite::Groups => drop(tools::programs::informer()?),

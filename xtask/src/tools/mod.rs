@@ -15,7 +15,7 @@ pub(crate) mod integrations;
 pub(crate) mod kubernetes;
 pub(crate) mod local_node;
 pub(crate) mod node;
-mod oidc_provider;
+pub(crate) mod npm;
 pub(crate) mod packages;
 pub(crate) mod programs;
 pub(crate) mod rocksdb;
@@ -41,7 +41,7 @@ pub(crate) fn ensure_test_tools() -> Result<()> {
     programs::helm()?;
     programs::tofu()?;
     programs::prometheus()?;
-    oidc_provider::ensure()?;
+    npm::oidc_provider()?;
 
     kubernetes::ensure_all()?;
     programs::etcd()?;

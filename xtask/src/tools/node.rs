@@ -40,7 +40,7 @@ fn is_supported(version: &str) -> bool {
 }
 
 /// Installs Node.js and npm from conda-forge, or else from the npm registry, and returns their directory.
-fn install() -> Result<PathBuf> {
+pub(super) fn install() -> Result<PathBuf> {
     let versions = Versions::read()?.node;
     let parent = cache::root()?.join("tools");
     let key = format!("node-{}", versions.node);

@@ -236,6 +236,17 @@ pub(crate) fn seaweedfs() -> Result<PathBuf> {
     })
 }
 
+/// Installs an emulator of Google Cloud Storage.
+pub(crate) fn fake_gcs_server() -> Result<PathBuf> {
+    let version = Versions::read()?.go.fake_gcs_server;
+    from_go("fake-gcs-server", &version, "fake-gcs-server", ".", "")
+}
+
+/// Installs an OpenTelemetry Collector that receives OTLP and writes files.
+pub(crate) fn otelcol() -> Result<PathBuf> {
+    from_go("otelcol", &Versions::read()?.go.otelcol, "otelcol", ".", "")
+}
+
 pub(crate) fn govulncheck() -> Result<PathBuf> {
     let version = Versions::read()?.go.govulncheck;
     let package = "golang.org/x/vuln/cmd/govulncheck";

@@ -75,6 +75,8 @@ pub(super) struct GoVersions {
     pub(super) kueue: String,
     pub(super) kuberay: String,
     pub(super) custom_metrics: String,
+    pub(super) fake_gcs_server: String,
+    pub(super) otelcol: String,
     pub(super) govulncheck: String,
     /// Version of the build flags and of the Go sources in this repository. It is part of every cache key.
     pub(super) recipe: u32,
@@ -144,6 +146,12 @@ mod tests {
             ("gpu", "github.com/ray-project/kuberay/ray-operator", &go.kuberay),
             ("gpu", "sigs.k8s.io/custom-metrics-apiserver", &go.custom_metrics),
             ("conformance", "k8s.io/kubernetes", &go.conformance),
+            (
+                "fake-gcs-server",
+                "github.com/fsouza/fake-gcs-server",
+                &go.fake_gcs_server,
+            ),
+            ("otelcol", "go.opentelemetry.io/collector/otelcol", &go.otelcol),
             ("govulncheck", "golang.org/x/vuln", &go.govulncheck),
         ] {
             let text = go_mod(dir);

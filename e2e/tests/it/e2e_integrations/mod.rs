@@ -3,5 +3,5 @@
 mod argocd;
 mod keycloak;
 mod opentofu;
-mod service;
+pub(crate) mod service;
 mod vault;

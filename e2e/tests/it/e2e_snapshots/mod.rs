@@ -1,5 +1,6 @@
 //! Snapshots, restores and scheduled backups, with a real S3 server and with faults.
 
+mod emulators;
 mod encryption;
 mod history;
 mod restore;
