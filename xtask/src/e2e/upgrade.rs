@@ -10,24 +10,20 @@ use crate::step::{self, Step};
 use crate::tools::cache;
 use crate::{build, cargo};
 
-/// The commit of the previous release. Without one, the current build acts as both releases. See `docs/RELEASING.md`.
-const COMMIT: Option<&str> = None;
+/// The full hash of the baseline, which must be a commit on `main`: the previous release, or before the first one a
+/// commit with the frozen formats. See `docs/RELEASING.md`.
+const COMMIT: &str = "ccb5ae44263f785aa6530da025fed800eebe0663";
 const BINARY_VARIABLE: &str = "HANSE_PREVIOUS_BIN";
 
 /// Gives `tests` the earlier binary, and the name for its backup fixture.
 pub(super) fn prepare(tests: &mut Command) -> Result<()> {
-    if let Some(commit) = COMMIT {
-        tests.env("HANSE_PREVIOUS_COMMIT", format!("{commit:.8}"));
-    }
+    tests.env("HANSE_PREVIOUS_COMMIT", format!("{COMMIT:.8}"));
 
-    let binary = match (std::env::var_os(BINARY_VARIABLE), COMMIT) {
-        (Some(path), _) => PathBuf::from(path),
-        (None, Some(commit)) => {
-            let parent = cache::root()?.join("previous");
-            let install = |step: &Step, out: &Path| install(step, commit, out);
-            cache::ensure("previous hanse", &parent, commit, &["hanse"], install)?.join("hanse")
-        }
-        (None, None) => return Ok(()),
+    let binary = if let Some(path) = std::env::var_os(BINARY_VARIABLE) {
+        PathBuf::from(path)
+    } else {
+        let parent = cache::root()?.join("previous");
+        cache::ensure("previous hanse", &parent, COMMIT, &["hanse"], install)?.join("hanse")
     };
     // Tests run in another directory.
     let binary = fs::canonicalize(&binary).with_context(|| format!("find {}", binary.display()))?;
@@ -35,15 +31,21 @@ pub(super) fn prepare(tests: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Builds `commit` without the web UI, and leaves only the binary in `out`.
-fn install(step: &Step, commit: &str, out: &Path) -> Result<()> {
+/// Builds [`COMMIT`] without the web UI, and leaves only the binary in `out`.
+fn install(step: &Step, out: &Path) -> Result<()> {
+    // Another clone would lack a commit that only this one has.
+    let mut check = Command::new("git");
+    check.args(["merge-base", "--is-ancestor", COMMIT, "HEAD"]);
+    step::stdout(check.current_dir(cargo::root())).with_context(|| {
+        let remedy = format!("in a shallow clone, run `git fetch --unshallow` or set {BINARY_VARIABLE}");
+        format!("find {COMMIT:.8} in the history of this branch; {remedy}")
+    })?;
+
     let source = out.join("source");
     fs::create_dir(&source).with_context(|| format!("create {}", source.display()))?;
     let mut export = Command::new("git");
-    export.args(["archive", commit, "--output"]).arg(source.join("all.tar"));
-    step::stdout(export.current_dir(cargo::root())).with_context(|| {
-        format!("export {commit:.8}; in a shallow clone, run `git fetch --unshallow` or set {BINARY_VARIABLE}")
-    })?;
+    export.args(["archive", COMMIT, "--output"]).arg(source.join("all.tar"));
+    step.run(export.current_dir(cargo::root()))?;
     // With the time of the commit, Cargo would take the output of any later build for current.
     let extract = ["--extract", "--touch", "--file=all.tar"];
     step.run(Command::new("tar").args(extract).current_dir(&source))?;

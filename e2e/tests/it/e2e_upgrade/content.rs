@@ -21,6 +21,12 @@ pub fn wait_for(site: &Installation, script: &str) -> Result<()> {
     eventually(script, || run(site, script)).map(drop)
 }
 
+/// Returns true if the time in a file of the directory `saved` is in the past.
+fn has_passed(site: &Installation, file: &str) -> Result<bool> {
+    let seconds_left = site.run(&format!("echo $(($(cat saved/{file}) - $(date +%s)))"))?;
+    Ok(seconds_left.starts_with('-'))
+}
+
 /// Checks all content. This wakes, undeletes and restores tenant clusters, so it works only once.
 pub fn check(site: &Installation) -> Result<()> {
     wait_for(site, "check_project; check_tenant work; check_node")?;
@@ -32,8 +38,17 @@ pub fn check(site: &Installation) -> Result<()> {
 
     step(site, "wake shop/sleeper")?;
     wait_for(site, "hanse connect shop/sleeper; check_tenant sleeper")?;
-    let seconds_left = site.run("echo $(($(cat saved/undelete-until) - $(date +%s)))")?;
-    if seconds_left.starts_with('-') {
+    if has_passed(site, "history-until")? {
+        println!("not checking the archived changes, because their retention has ended");
+    } else {
+        run(
+            site,
+            "hanse snapshot restore shop/sleeper --at $(cat saved/history-earlier) --yes",
+        )?;
+        wait_for(site, "check_earlier_time; check_tenant sleeper")?;
+    }
+
+    if has_passed(site, "undelete-until")? {
         println!("not checking the deleted tenant cluster, because its retention has ended");
     } else {
         step(site, "undelete gone -p shop")?;

@@ -83,10 +83,37 @@ check_tenant() {
   test "$values" = "$1 c2VjcmV0 blue"
 }
 
+# Prints a time that has all earlier changes and no later one. A change may be dated five seconds late.
+mark_time() {
+  local time=$(($(date +%s) + 6))
+  until (($(date +%s) > time)); do sleep 0.2; done
+  date --utc --date "@$time" +%FT%TZ
+}
+
+fill_history() {
+  echo 'snapshots: {auto: {historyHours: 24}}' > history.yaml
+  hanse update shop/sleeper -f history.yaml
+  until management get virtualclusterinstance sleeper -o 'jsonpath={.status.history.since}' | grep .; do sleep 0.5; done
+  date --date '+23 hours' +%s > saved/history-until
+
+  inside sleeper create configmap earlier
+  mark_time > saved/history-earlier
+  inside sleeper delete configmap earlier
+  inside sleeper create configmap later
+  mark_time > saved/history-later
+  # This waits until the changes up to that time are archived.
+  hanse snapshot restore shop/sleeper --at "$(cat saved/history-later)" --namespace default --dry-run
+}
+
+check_earlier_time() {
+  test "$(inside sleeper get configmap earlier later --ignore-not-found -o name)" = configmap/earlier
+}
+
 fill() {
   fill_project
   fill_tenant work --region us --template pooled
   fill_tenant sleeper --region eu --simulated-nodes 1
+  fill_history
   hanse sleep shop/sleeper --yes
   fill_tenant gone --region ap --simulated-nodes 0
   hanse delete shop/gone --yes

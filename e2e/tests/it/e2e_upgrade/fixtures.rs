@@ -20,8 +20,9 @@ pub fn pack(site: &Installation, dir: &Path) -> Result<()> {
 
 /// Saves the backup of a filled installation as a fixture in the repository.
 pub fn save(site: &Installation) -> Result<()> {
-    let commit = std::env::var("HANSE_PREVIOUS_COMMIT").context("set COMMIT in xtask/src/e2e/upgrade.rs")?;
+    let commit = std::env::var("HANSE_PREVIOUS_COMMIT")?;
     let dir = repo_path(FIXTURES).join(&commit);
+    ensure!(!dir.exists(), "{commit} has a fixture already");
     fs::create_dir_all(&dir)?;
     pack(site, &dir)?;
     let date = site.run("date --utc +%F")?;
@@ -82,16 +83,14 @@ pub fn restore(fixture: &Path) -> Result<()> {
     site.finish()
 }
 
-/// Restores the fixture of every release. There is none before the first one.
+/// Restores the fixture of every baseline so far.
 pub fn restore_released() -> Result<()> {
     let root = repo_path(FIXTURES);
-    if !root.exists() {
-        ensure!(
-            std::env::var_os("HANSE_PREVIOUS_COMMIT").is_none(),
-            "{FIXTURES} has no fixture; run the suite with HANSE_WRITE_FIXTURE=1"
-        );
-        return Ok(());
-    }
+    let baseline = std::env::var("HANSE_PREVIOUS_COMMIT")?;
+    ensure!(
+        root.join(&baseline).exists(),
+        "{FIXTURES} has no fixture of {baseline}; run the suite with HANSE_WRITE_FIXTURE=1"
+    );
 
     for fixture in fs::read_dir(root)? {
         let path = fixture?.path();

@@ -11,28 +11,13 @@ use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::hanse_binary;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Instant;
 
 /// Number of writes that each client must complete after each step.
 const ACKS: usize = 10;
-/// Environment variable with the path of the earlier build. Without it, a copy of this build takes that place.
-const PREVIOUS_BINARY_VARIABLE: &str = "HANSE_PREVIOUS_BIN";
-
-/// Returns the release that the upgrade leads to. Without an earlier build, this one acts as its own successor.
-fn new_release() -> Release {
-    if std::env::var_os(PREVIOUS_BINARY_VARIABLE).is_some() {
-        (env!("CARGO_PKG_VERSION"), MAX_LEVEL)
-    } else {
-        let later_patch = concat!(
-            env!("CARGO_PKG_VERSION_MAJOR"),
-            ".",
-            env!("CARGO_PKG_VERSION_MINOR"),
-            ".999"
-        );
-        (later_patch, MAX_LEVEL + 1)
-    }
-}
+/// The release that the upgrade leads to.
+const NEW_RELEASE: Release = (env!("CARGO_PKG_VERSION"), MAX_LEVEL);
 
 /// Runs a script in which `hanse` is the earlier build.
 fn run_old(site: &Installation, script: &str) -> Result<String> {
@@ -50,8 +35,8 @@ fn check_binary(site: &Installation, role: &str, region: &str, expected: &Path) 
 fn start_old() -> Result<Installation> {
     let site = Installation::new()?;
     fs::create_dir(site.scratch_path("old"))?;
-    let old = std::env::var_os(PREVIOUS_BINARY_VARIABLE).map_or_else(hanse_binary, PathBuf::from);
-    fs::copy(&old, site.scratch_path("old/hanse")).with_context(|| format!("copy {}", old.display()))?;
+    let old = std::env::var("HANSE_PREVIOUS_BIN").context("run this through `cargo xtask e2e upgrade`")?;
+    fs::copy(&old, site.scratch_path("old/hanse")).with_context(|| format!("copy {old}"))?;
 
     let up = format!("hanse up --no-tenant --address-block {}", site.block());
     run_old(&site, &format!("{up}; hanse down"))?;
@@ -70,7 +55,7 @@ fn start_old() -> Result<Installation> {
 fn upgrade(site: &Installation, role: &str, region: &str) -> Result<()> {
     check_binary(site, role, region, &site.scratch_path("old/hanse"))?;
     // This waits for /readyz.
-    restart(site, role, region, new_release())?;
+    restart(site, role, region, NEW_RELEASE)?;
     check_binary(site, role, region, &hanse_binary())
 }
 
@@ -96,7 +81,7 @@ async fn upgrade_servers(site: &Installation, loads: &mut [WriteLoad]) -> Result
     .await?;
     ensure!(feature_levels(site)? == levels, "the level rose beside an old server");
     step(loads, "server ap", || upgrade(site, "server", "ap")).await?;
-    step(loads, "feature level", || wait_for_level(site, new_release())).await?;
+    step(loads, "feature level", || wait_for_level(site, NEW_RELEASE)).await?;
     println!("the feature levels were {levels}, and are {}", feature_levels(site)?);
     step(loads, "old agents and old CLI", || {
         run_old(site, "check_tenant mixed; hanse delete shop/mixed --purge --yes")?;
