@@ -13,8 +13,9 @@ use hanse_net::http_client::{Guard, OutboundConfig};
 use hanse_state::engine::{LogWriter, MemoryEngine, SharedEngine, WriterOptions};
 use hanse_state::objects::{ObjectError, Objects};
 use hanse_state::{GroupId, LocalKeySpaces, LocalStore, LocalStoreDeps, StoreError};
-use hanse_storage::{ByteStream, StorageDeps, Storages};
+use hanse_storage::{ByteStream, Credentials, Storage, StorageDeps, Storages};
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 /// Time of the retirement of an encryption key that has been deleted.
@@ -64,16 +65,30 @@ pub(crate) fn context_on(engine: SharedEngine) -> StepCtx {
 }
 
 pub(crate) fn files_without_storage(ctx: &StepCtx) -> Files {
-    let deps = StorageDeps {
+    files(None, ctx)
+}
+
+/// Returns the files of an installation whose storage is `directory`.
+pub(crate) fn files_in(directory: &Path, ctx: &StepCtx) -> Files {
+    let url = directory.to_str().unwrap();
+    let storage = Storage::for_installation(url, &Credentials::default(), storage_deps(ctx));
+    files(Some(storage.unwrap()), ctx)
+}
+
+fn storage_deps(ctx: &StepCtx) -> StorageDeps {
+    StorageDeps {
         sealer: ctx.sealer.clone(),
         clock: Arc::clone(&ctx.clock),
         rng: Arc::clone(&ctx.rng),
         supervisor: Supervisor::default(),
-    };
+    }
+}
+
+fn files(storage: Option<Storage>, ctx: &StepCtx) -> Files {
     let guard = Guard::new(OutboundConfig::default(), Arc::clone(&ctx.clock));
     Files {
         region: "eu".to_owned(),
-        storages: Storages::new(None, guard, deps),
+        storages: Storages::new(storage, guard, storage_deps(ctx)),
         sources: Arc::new(NoSources),
     }
 }

@@ -1,4 +1,5 @@
 //! Tests of the history.
 
+mod fixtures;
 mod plans;
 mod restores;

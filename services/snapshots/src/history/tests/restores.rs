@@ -7,6 +7,7 @@ use crate::history::recording::Recording;
 use crate::history::writer::{WriteError, Writer};
 use crate::queue::FairQueue;
 use crate::records::{current_revision, latest_version};
+use crate::testing::files_in;
 use crate::{Contents, SnapshotCache, SnapshotError, SnapshotMetrics};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -29,7 +30,6 @@ use hanse_base::supervisor::Supervisor;
 use hanse_controller::secret_cipher::{KEY_COPY_PREFIX, SecretCipher, key_copies};
 use hanse_controller::{Cache as _, Delta, Fence, Manager, ObjectRef, Scope, SharedCache, StepCtx, StepError, key_of};
 use hanse_crypto::seal::Sealer;
-use hanse_net::http_client::{Guard, OutboundConfig};
 use hanse_state::backup::{self, Header};
 use hanse_state::engine::{LogWriter, MemoryEngine, SharedEngine, WriterOptions};
 use hanse_state::key_spaces::require_ownership;
@@ -38,7 +38,7 @@ use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use hanse_state::pb::request_op::Request;
 use hanse_state::pb::{self, KeyValue};
 use hanse_state::{Access, GroupId, LocalKeySpaces, LocalStore, LocalStoreDeps, Store, StoreError};
-use hanse_storage::{ByteStream, Credentials, Storage, StorageDeps, Storages};
+use hanse_storage::ByteStream;
 use hanse_telemetry::metrics::Registry;
 use hanse_testkit::eventually;
 use serde_json::json;
@@ -154,7 +154,10 @@ impl Fixture {
         ctx.objects.commit(vec![create]).await.unwrap();
 
         let directory = tempfile::tempdir().unwrap();
-        let files = files_in(directory.path().to_str().unwrap(), &ctx, engine);
+        let files = Files {
+            sources: Arc::new(EngineSources(engine)),
+            ..files_in(directory.path(), &ctx)
+        };
         Self {
             ctx,
             clock,
@@ -326,22 +329,6 @@ impl Fixture {
         self.put(POD, vec![7; 1000]).await;
         feed.catch_up().await.unwrap();
         (snapshot, feed)
-    }
-}
-
-fn files_in(directory: &str, ctx: &StepCtx, engine: SharedEngine) -> Files {
-    let deps = StorageDeps {
-        sealer: ctx.sealer.clone(),
-        clock: Arc::clone(&ctx.clock),
-        rng: Arc::clone(&ctx.rng),
-        supervisor: Supervisor::default(),
-    };
-    let storage = Storage::for_installation(directory, &Credentials::default(), deps.clone()).unwrap();
-    let guard = Guard::new(OutboundConfig::default(), Arc::clone(&ctx.clock));
-    Files {
-        region: "eu".to_owned(),
-        storages: Storages::new(Some(storage), guard, deps),
-        sources: Arc::new(EngineSources(engine)),
     }
 }
 
