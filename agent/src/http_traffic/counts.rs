@@ -185,8 +185,8 @@ fn prefixes(namespace: &str, routes: &Routes) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::connected_cluster::ingresses::Backend;
     use super::*;
+    use crate::connected_cluster::ingresses::Backend;
 
     fn traefik(service: &str, value: u32) -> String {
         format!("{TRAEFIK_REQUESTS}{{code=\"200\",service=\"{service}\"}} {value}")

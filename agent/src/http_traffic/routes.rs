@@ -85,7 +85,10 @@ impl Routes {
             let is_service = backend.group.is_empty() && backend.kind.is_none_or(|kind| kind == "Service");
             let is_own = backend.namespace.is_none_or(|namespace| namespace == own);
             if let Some(port) = backend.port.filter(|_| is_service && is_own) {
-                self.add(Backend { service: backend.name, port: port.to_string() })?;
+                self.add(Backend {
+                    service: backend.name,
+                    port: port.to_string(),
+                })?;
             }
         }
         ControlFlow::Continue(())

@@ -123,7 +123,9 @@ fn sites_in_namespaces_with_nested_names_get_only_their_own_requests() -> Result
             "metadata": {"name": name, "namespace": "p-default"},
             "spec": {"clusterRef": cluster_ref, "template": {}},
         });
-        admin.defer(&format!("kubectl --context {MANAGEMENT} -n p-default delete spaceinstance {name}"));
+        admin.defer(&format!(
+            "kubectl --context {MANAGEMENT} -n p-default delete spaceinstance {name}"
+        ));
         admin.apply(MANAGEMENT, &space)?;
         sites.wait_for_field(&format!("spaceinstance/{name}"), ".status.phase", "Ready")?;
         admin.run(&format!(
