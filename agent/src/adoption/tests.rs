@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::config::LimitsConfig;
-use crate::connected_cluster::backend_names;
+use crate::connected_cluster::backend_names::{self, Ownership};
 use crate::connected_cluster::host_limits::await_policy;
 use crate::connected_cluster::host_namespace::OwnerKind;
 use base64::Engine as _;
@@ -122,7 +122,11 @@ async fn ingress_cannot_name_the_backend_of_another_namespace(api: &ApiClient) {
         claim.commit(&claim.check().await.unwrap().unwrap()).await.unwrap();
     }
     let known = Box::pin(backend_names::reserve(api, "eu")).await.unwrap();
-    assert_eq!(known, [outer.namespace_uid, inner.namespace_uid].into());
+    let expected = [outer, inner].map(|adoption| Ownership {
+        namespace_uid: adoption.namespace_uid,
+        owner_uid: OWNER.uid.to_owned(),
+    });
+    assert_eq!(known, expected.into());
     let config = LimitsConfig::default();
     Box::pin(await_policy(api, "eu", &config, &path("blog"))).await.unwrap();
 

@@ -7,16 +7,18 @@
 //!
 //! A name belongs to the inner namespace, unless the outer one already uses it. An annotation tells the admission
 //! policy which backends a namespace must not add: `a-*` for `team`, and `web-80` for `team-a`. The outer namespace is
-//! restricted before its Ingresses are read, so the result does not depend on who is faster.
+//! restricted first, and its Ingresses are read once the writes that were admitted before that have been stored.
 
-use super::host_namespace::{LABEL_CLUSTER, cluster_label};
+use super::host_namespace::{LABEL_CLUSTER, cluster_label, owner_uid};
 use super::ingresses::{Backend, for_each_backend};
 use hanse_k8s::{ApiClient, ApiError, Selection, optional};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::ResourceExt as _;
 use serde_json::json;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 /// Annotation of a namespace with the backends that it must not add, as `SERVICE-PORT` or `PREFIX*`, between commas.
 const RESERVED_BACKENDS: &str = "hanse.dev/reserved-backends";
@@ -28,12 +30,24 @@ const MAX_ENTRIES: usize = 1_000;
 const MAX_NAMESPACES: usize = 50_000;
 /// Maximum number of backends of a namespace to adopt that are compared with those of others.
 const MAX_BACKENDS: usize = 50_000;
+/// Time within which all API servers learn of an annotation, and store the writes that they have admitted without it.
+/// Kubernetes offers no way to wait for either.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+
+/// A namespace with its owner. A release removes the annotation, so the next owner needs it again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Ownership {
+    pub(crate) namespace_uid: String,
+    pub(crate) owner_uid: String,
+}
 
 /// A namespace of the cluster.
 #[derive(Debug, Default)]
 struct Listed {
     name: String,
-    uid: String,
+    ownership: Ownership,
+    /// Time of its creation, in seconds since the Unix epoch.
+    created: i64,
     /// The start of the names of its backends.
     prefix: String,
     /// The connected cluster whose agent owns it, as a label value.
@@ -70,7 +84,11 @@ async fn list_namespaces(api: &ApiClient) -> Result<Vec<Listed>, ApiError> {
         let reserved = reserved.into_iter().flat_map(|list| list.split(','));
         namespaces.push(Listed {
             name: namespace.name_any(),
-            uid: namespace.uid().unwrap_or_default(),
+            ownership: Ownership {
+                namespace_uid: namespace.uid().unwrap_or_default(),
+                owner_uid: owner_uid(&namespace).unwrap_or_default().to_owned(),
+            },
+            created: namespace.creation_timestamp().map_or(0, |time| time.0.as_second()),
             prefix: prefix(&namespace.name_any()),
             cluster: namespace.labels().get(LABEL_CLUSTER).cloned(),
             reserved: reserved.map(str::to_owned).collect(),
@@ -87,9 +105,9 @@ async fn list_namespaces(api: &ApiClient) -> Result<Vec<Listed>, ApiError> {
 }
 
 /// Sorts `namespaces`, and returns each with the ones that are inside it. Of two with the same prefix, such as `a--b`
-/// and `a-b`, the one with more hyphens is the outer one.
+/// and `a-b`, the newer is the outer one, which can have no backend.
 fn nest(namespaces: &mut [Listed]) -> impl Iterator<Item = (&Listed, &[Listed])> {
-    namespaces.sort_by(|a, b| (&a.prefix, &a.name).cmp(&(&b.prefix, &b.name)));
+    namespaces.sort_by_cached_key(|listed| (listed.prefix.clone(), Reverse(listed.created), listed.name.clone()));
 
     let sorted = &*namespaces;
     sorted.iter().enumerate().map(|(index, outer)| {
@@ -105,9 +123,9 @@ fn inner_prefixes(outer: &Listed, inner: &[Listed]) -> BTreeSet<String> {
     inner.iter().map(entry).collect()
 }
 
-/// Annotates the namespaces of `cluster` with the backends that they must not add. Returns the UIDs of those that it
-/// has considered. Two calls must not overlap.
-pub(crate) async fn reserve(api: &ApiClient, cluster: &str) -> Result<BTreeSet<String>, ApiError> {
+/// Annotates the namespaces of `cluster` with the backends that they must not add. Returns those that it has
+/// considered. Two calls must not overlap.
+pub(crate) async fn reserve(api: &ApiClient, cluster: &str) -> Result<BTreeSet<Ownership>, ApiError> {
     let label = cluster_label(cluster);
     let is_own = |namespace: &&Listed| namespace.cluster.as_ref() == Some(&label);
     let mut namespaces = list_namespaces(api).await?;
@@ -116,21 +134,28 @@ pub(crate) async fn reserve(api: &ApiClient, cluster: &str) -> Result<BTreeSet<S
     // The names that outer namespaces use, by the inner one. That comes later in the order.
     let mut taken = BTreeMap::<&str, BTreeSet<String>>::new();
     for (namespace, inner) in nest(&mut namespaces) {
+        let mut is_newly_restricted = false;
         if is_own(&namespace) {
             let mut reserved = taken.remove(namespace.name.as_str()).unwrap_or_default();
             reserved.extend(inner_prefixes(namespace, inner));
-            annotate(api, namespace, reserved).await?;
-            known.insert(namespace.uid.clone());
+            is_newly_restricted = annotate(api, namespace, reserved).await?;
+            known.insert(namespace.ownership.clone());
         }
 
         let own_inner = Vec::from_iter(inner.iter().filter(is_own));
         if own_inner.is_empty() {
             continue;
         }
+        if is_newly_restricted {
+            api.clock.sleep(SETTLE_TIME).await;
+        }
+
         let record = |backend: Backend| {
             let name = full_name(&namespace.name, &backend);
             for inner in &own_inner {
-                let Some(rest) = name.strip_prefix(&inner.prefix) else { continue };
+                let Some(rest) = name.strip_prefix(&inner.prefix) else {
+                    continue;
+                };
                 let entries = taken.entry(&inner.name).or_default();
                 if entries.len() <= MAX_ENTRIES {
                     entries.insert(rest.to_owned());
@@ -143,18 +168,21 @@ pub(crate) async fn reserve(api: &ApiClient, cluster: &str) -> Result<BTreeSet<S
     Ok(known)
 }
 
-async fn annotate(api: &ApiClient, namespace: &Listed, mut reserved: BTreeSet<String>) -> Result<(), ApiError> {
+/// Returns true if the annotation has gained an entry.
+async fn annotate(api: &ApiClient, namespace: &Listed, mut reserved: BTreeSet<String>) -> Result<bool, ApiError> {
     if reserved.len() > MAX_ENTRIES {
         reserved = BTreeSet::from([EVERY_BACKEND.to_owned()]);
     }
     if reserved == namespace.reserved {
-        return Ok(());
+        return Ok(false);
     }
 
+    let has_grown = !reserved.is_subset(&namespace.reserved);
     let list = Some(Vec::from_iter(reserved).join(",")).filter(|list| !list.is_empty());
     let patch = json!({"metadata": {"annotations": {RESERVED_BACKENDS: list}}});
     let path = format!("/api/v1/namespaces/{}", namespace.name);
-    optional(api.merge(&path, &patch).await).map(drop)
+    optional(api.merge(&path, &patch).await)?;
+    Ok(has_grown)
 }
 
 /// Returns a backend of `namespace` that already has the same name as one of another namespace, if there is one.
@@ -206,6 +234,7 @@ mod tests {
         let mut namespaces = ["team-a-b", "teams", "team", "team-a", "team--a", "team0"].map(|name| Listed {
             name: name.to_owned(),
             prefix: prefix(name),
+            created: i64::from(name == "team-a"),
             ..Listed::default()
         });
 
@@ -215,8 +244,8 @@ mod tests {
         });
         let expected = [
             "team: a-*,a-b-*",
-            "team--a: *,b-*",
-            "team-a: b-*",
+            "team-a: *,b-*",
+            "team--a: b-*",
             "team-a-b: ",
             "team0: ",
             "teams: ",

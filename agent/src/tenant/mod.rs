@@ -134,8 +134,8 @@ pub(crate) struct AppliedPolicy {
     pub(crate) expires_at: Duration,
     /// The PriorityClasses that it does not allow.
     pub(crate) reserved_classes: Vec<String>,
-    /// UIDs of the namespaces for which the names of backends have been reserved.
-    pub(crate) known_namespaces: std::collections::BTreeSet<String>,
+    /// The namespaces for which the names of backends have been reserved.
+    pub(crate) known_namespaces: std::collections::BTreeSet<crate::connected_cluster::backend_names::Ownership>,
 }
 
 /// Number of objects in a page, and the delays after failures, for watches of the connected cluster.

@@ -14,7 +14,7 @@ mod storage;
 
 use self::storage::{StorageLimits, TOO_MANY_EVENTS};
 use crate::config::LimitsConfig;
-use crate::connected_cluster::backend_names;
+use crate::connected_cluster::backend_names::{self, Ownership};
 use crate::connected_cluster::host_namespace::{Owner, OwnerKind};
 use crate::connected_cluster::storage_meter::{Pause, StorageMeter, WRITES_PAUSED};
 use crate::tenant::Host;
@@ -134,9 +134,12 @@ impl<'a> NamespaceLimits<'a> {
         }
 
         let api = self.api().await;
-        let uid = api.get_metadata(&path(desired)).await?.uid;
+        let ownership = Ownership {
+            namespace_uid: api.get_metadata(&path(desired)).await?.uid,
+            owner_uid: self.owner.uid.to_owned(),
+        };
         let mut applied = self.host.applied_policy.lock().await;
-        if !applied.known_namespaces.contains(&uid) {
+        if !applied.known_namespaces.contains(&ownership) {
             applied.known_namespaces = Box::pin(backend_names::reserve(&api, self.owner.cluster)).await?;
         }
         drop(applied);

@@ -234,7 +234,8 @@ validations:
       ('.' + host).endsWith('.' + d.replace('{namespace}', request.namespace)))))
   - messageExpression: >-
       'the Service and port ' + variables.confusableBackends[0] +
-      ' could be confused with those of a namespace with a similar name; rename the Service'
+      ' could be confused with those of a namespace with a similar name; ' + ('*' in variables.reservedBackends ?
+      'so could any other, so use a space or vCluster with another name' : 'rename the Service')
     expression: size(variables.confusableBackends) == 0
   - messageExpression: >-
       'spec.storageClassName must be one of [' + variables.storage_classes.map(c, string(c)).join(', ') +
