@@ -151,7 +151,7 @@ provision_volumes() {
       kubectl create --validate=false --filename - <<EOF
 apiVersion: v1
 kind: PersistentVolume
-metadata: {name: pvc-$uid}
+metadata: {name: pvc-$uid, annotations: {pv.kubernetes.io/provisioned-by: hanse.dev/local}}
 spec:
   storageClassName: local
   accessModes: [ReadWriteOnce]

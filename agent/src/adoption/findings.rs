@@ -1,6 +1,6 @@
 //! What a namespace contains, as far as that decides whether it can be adopted.
 
-use super::host_access::host_access;
+use super::host_access::{ANNOTATION_ADOPTABLE, host_access, is_unchecked_volume};
 use super::vcluster::{self, Release};
 use super::{AdoptionError, bindings, list, path};
 use crate::connected_cluster::backend_names::{self, Collision};
@@ -10,11 +10,13 @@ use crate::external::SERVICE_SELECTOR;
 use hanse_api::tenants::host_namespace::is_system_namespace;
 use hanse_api::tenants::kubernetes_version::Version;
 use hanse_k8s::{ApiClient, ApiError, Selection};
-use k8s_openapi::api::core::v1::{Namespace, Pod, Service};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, Pod, Service};
 use kube::ResourceExt as _;
 
 /// Start of the entries of [`Findings::privileged_bindings`] that the chart of an agent creates.
 const AGENT_BINDING: &str = "ClusterRoleBinding hanse-agent:";
+/// Maximum number of volumes that one blocker names.
+const MAX_VOLUMES: usize = 5;
 
 /// One reading of a namespace.
 pub(super) struct Findings {
@@ -23,6 +25,8 @@ pub(super) struct Findings {
     pub(super) privileged_bindings: Vec<String>,
     /// The name of a pod that reaches its node, and by what means.
     privileged_pod: Option<(String, &'static str)>,
+    /// Names of its volumes that may have the data of others.
+    unchecked_volumes: Vec<String>,
     /// A backend of its Ingresses that has the same name as one of another namespace.
     collision: Option<Collision>,
     /// Its vCluster with the Kubernetes version, or why that cannot be adopted. `None` if it has no vCluster.
@@ -36,6 +40,7 @@ impl Findings {
             namespace,
             privileged_bindings: Vec::new(),
             privileged_pod: None,
+            unchecked_volumes: Vec::new(),
             collision: None,
             vcluster: None,
         };
@@ -51,6 +56,11 @@ impl Findings {
         findings.privileged_pod = privileged
             .first()
             .and_then(|pod| Some((pod.name_any(), host_access(pod)?)));
+
+        let volumes = Selection::<PersistentVolume>::of(None);
+        let is_unchecked = |volume: &PersistentVolume| is_unchecked_volume(volume, &name);
+        let unchecked = Box::pin(list(api, volumes, MAX_VOLUMES, is_unchecked)).await?;
+        findings.unchecked_volumes = unchecked.iter().map(PersistentVolume::name_any).collect();
 
         findings.collision = Box::pin(backend_names::find_collision(api, &name)).await?;
 
@@ -91,6 +101,12 @@ impl Findings {
             blockers.push(format!(
                 "the pod {pod} has {means}, so the project's members could reach the node and the pods of others \
                  through it; move it to another namespace, or remove that"
+            ));
+        }
+        for volume in &self.unchecked_volumes {
+            blockers.push(format!(
+                "the project's members could mount the PersistentVolume {volume}, which no provisioner has created; \
+                 if it has only this namespace's data, annotate it with {ANNOTATION_ADOPTABLE}=true"
             ));
         }
         if let Some(Collision { service, other }) = &self.collision {

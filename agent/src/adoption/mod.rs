@@ -5,7 +5,7 @@
 //!
 //! - `findings`: reads the namespace, and says what blocks its adoption.
 //! - `bindings`: finds the rights that its service accounts have beyond it.
-//! - `host_access`: finds the pods that reach their node.
+//! - `host_access`: finds the pods and volumes that reach a node, or the data of others.
 //! - `vcluster`: reads the release and the credentials of the vCluster in it.
 //! - `plan`: the dry run.
 //! - `trial`: asks the cluster which pods it would reject.

@@ -32,6 +32,7 @@ async fn namespaces_are_planned_adopted_and_released() {
     Box::pin(release_restores_what_a_template_has_replaced(&server.api)).await;
     Box::pin(only_the_checked_namespace_is_adopted(&server.api)).await;
     Box::pin(privileged_namespaces_are_refused(&server.api)).await;
+    Box::pin(volume_that_was_written_by_hand_needs_a_confirmation(&server.api)).await;
     Box::pin(only_a_sound_release_is_adopted(&server.api)).await;
 }
 
@@ -292,6 +293,29 @@ async fn only_the_checked_namespace_is_adopted(api: &ApiClient) {
         .unwrap();
     assert!(owned(api, "first", OWNER).await.unwrap().is_some());
     assert!(owned(api, "copy", OWNER).await.unwrap().is_none());
+}
+
+async fn volume_that_was_written_by_hand_needs_a_confirmation(api: &ApiClient) {
+    let adoption = create(api, "stored", json!({})).await;
+    for (name, namespace, annotations) in [
+        ("root", "stored", json!({})),
+        ("provisioned", "stored", json!({"pv.kubernetes.io/provisioned-by": "a"})),
+        ("foreign", "elsewhere", json!({})),
+    ] {
+        let spec = json!({
+            "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Mi"}, "hostPath": {"path": "/"},
+            "claimRef": {"namespace": namespace, "name": name},
+        });
+        let volume = json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec});
+        api.create("/api/v1/persistentvolumes", &volume).await.unwrap();
+    }
+    assert_refused(claim(api, "stored", &adoption), "PersistentVolume root").await;
+
+    let confirmation = json!({"metadata": {"annotations": {"hanse.dev/adoptable": "true"}}});
+    api.merge("/api/v1/persistentvolumes/root", &confirmation)
+        .await
+        .unwrap();
+    assert!(claim(api, "stored", &adoption).check().await.unwrap().is_some());
 }
 
 async fn privileged_namespaces_are_refused(api: &ApiClient) {
