@@ -182,6 +182,10 @@ rules:
   - apiGroups: [gateway.networking.k8s.io]
     resources: [httproutes]
     verbs: [list, watch]
+  # An adoption checks the volumes that the users of a namespace could mount.
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [list]
   # Charts and objects are applied as other users, whose permissions end at one namespace. The admission policy is
   # applied as hanse:policy-manager, whose ClusterRole the agent creates.
   - apiGroups: [rbac.authorization.k8s.io]
