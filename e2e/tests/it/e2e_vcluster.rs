@@ -3,6 +3,7 @@
 mod admission_policy;
 mod adoption;
 mod agent_replicas;
+mod agent_upkeep;
 mod apps;
 mod both_runtimes;
 mod cluster_loss;

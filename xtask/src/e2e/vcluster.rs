@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use crate::build::{self, Profile};
+use crate::dist;
 use crate::local_clusters::LocalClusters;
 use crate::step::Step;
 use crate::tools::{cache, local_node, programs};
@@ -61,6 +62,7 @@ pub(super) fn with_installation(tests: impl FnOnce(&Path) -> Result<()>) -> Resu
     let outcome = clusters
         .start(&hanse, &layout, &[CLUSTER.to_owned()])
         .and_then(|()| run_hanse(&["up", "--no-tenant"], "running"))
+        .and_then(|()| add_debug_image(clusters.home()))
         .and_then(|()| tests(clusters.home()));
     if outcome.is_ok() {
         return remove();
@@ -73,4 +75,14 @@ pub(super) fn with_installation(tests: impl FnOnce(&Path) -> Result<()>) -> Resu
         eprintln!("cannot clean up: {error:#}");
     }
     outcome
+}
+
+/// Adds an image of the debug build if another build is under test, because only that can act as an outdated agent.
+fn add_debug_image(home: &Path) -> Result<()> {
+    if build::prebuilt()?.is_none() {
+        return Ok(());
+    }
+
+    let debug = build::binary("hanse", Profile::Dev)?;
+    dist::write_image(&debug, &home.join("kubernetes/debug.tar"))
 }
