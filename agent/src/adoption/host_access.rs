@@ -76,7 +76,7 @@ fn lifts_selinux(options: Option<&SELinuxOptions>) -> bool {
     !BASELINE_SELINUX_TYPES.contains(&kind.unwrap_or_default())
 }
 
-/// Returns true if a claim of `namespace` has `volume` or can get it, and nobody has vouched for its content. A volume
+/// Returns true if a claim of `namespace` has `volume` or can get it, and its content is unknown. A volume
 /// that was written by hand can be anything, such as the root directory of a node or of a file server.
 pub(super) fn is_unchecked_volume(volume: &PersistentVolume, namespace: &str) -> bool {
     let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
