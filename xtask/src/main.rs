@@ -73,8 +73,8 @@ enum Task {
     },
     /// Run the replicated store under simulated faults. One seed always gives the same run
     Sim(sim::Options),
-    /// Render docs/VERIFICATION.md from the log of recorded runs
-    Verification,
+    /// Render docs/VERIFICATION.md from the log of recorded runs, or add the cause of a failure to both
+    Verification(record::Options),
     /// Check formatting, project rules, lints and dependency licences
     Check,
     /// Check the Rust, npm and Go dependencies for security advisories. Needs the network
@@ -129,7 +129,7 @@ fn run(task: Task) -> Result<ExitCode> {
         }
         Task::E2e(options) => e2e::run(&options),
         Task::Sim(options) => sim::run(&options),
-        Task::Verification => record::write_page(&cargo::root()),
+        Task::Verification(options) => record::update_page(&options),
         Task::Check => stages::run(check::stages()),
         Task::Advisories => stages::run(advisories::stages()),
         Task::Tidy => check::tidy(),

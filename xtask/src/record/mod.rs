@@ -1,4 +1,5 @@
 //! `--record`: appends a run to `docs/verification.jsonl`, and renders `docs/VERIFICATION.md` from that log.
+//! `cargo xtask verification` adds the cause of a failure afterwards.
 
 mod page;
 #[path = "../../../chaos-tests/src/summary.rs"]
@@ -11,7 +12,7 @@ use std::path::Path;
 use std::process::{Command, ExitStatus};
 use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use crate::{build, cargo, step};
@@ -20,7 +21,7 @@ pub(crate) use summary::Summary;
 
 const LOG: &str = "docs/verification.jsonl";
 const PAGE: &str = "docs/VERIFICATION.md";
-/// Number of characters that the log keeps of one argument or cause of a failure.
+/// Number of characters that the log keeps of one argument or one item of [`Summary::failures`].
 const MAX_TEXT_CHARS: usize = 300;
 
 /// The flag that the commands share.
@@ -29,6 +30,17 @@ pub(crate) struct Record {
     /// Add this run to docs/VERIFICATION.md, whether it passes or fails
     #[arg(long)]
     record: bool,
+}
+
+/// The options of `cargo xtask verification`.
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Set or replace the cause of the failure that has this number on the page
+    #[arg(long, value_name = "NUMBER", requires = "cause")]
+    explain: Option<usize>,
+    /// Why the run failed, and the commit that fixed it: a sentence or two of Markdown
+    #[arg(requires = "explain")]
+    cause: Option<String>,
 }
 
 /// One run, which is one line of the log.
@@ -47,6 +59,9 @@ struct Entry {
     failed: bool,
     /// `None` for a run that is older than the log, if its exit code does not tell the whole result.
     summary: Option<Summary>,
+    /// Why the run failed, as Markdown. The summary only says what failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<String>,
 }
 
 impl Record {
@@ -56,7 +71,7 @@ impl Record {
     }
 
     /// Calls `action`, records the run if the user has asked for that, and returns its result. If `action` fails
-    /// without naming a cause in the summary, its error is recorded as the cause.
+    /// without naming a failure in the summary, its error is recorded instead.
     pub(crate) fn run(
         &self,
         name: &str,
@@ -79,8 +94,8 @@ impl Record {
         {
             summary.failures.push(format!("{error:#}"));
         }
-        for cause in &mut summary.failures {
-            *cause = publishable(cause);
+        for failure in &mut summary.failures {
+            *failure = publishable(failure);
         }
 
         let entry = Entry {
@@ -92,11 +107,23 @@ impl Record {
             seconds: started.elapsed().as_secs(),
             failed: outcome.is_err(),
             summary: Some(summary),
+            cause: None,
         };
         append(&cargo::root(), &entry)?;
         eprintln!("recorded in {LOG} and {PAGE}");
         outcome
     }
+}
+
+/// Renders the page, after setting the cause of a failure if `options` has one.
+pub(crate) fn update_page(options: &Options) -> Result<()> {
+    let root = cargo::root();
+    if let (Some(number), Some(cause)) = (options.explain, &options.cause) {
+        return explain(&root, number, cause);
+    }
+
+    let _log = lock_log(&root)?;
+    write_page(&root)
 }
 
 /// Runs one of this workspace's programs, and stores the summary that it submits, if any, in `summary`.
@@ -142,20 +169,51 @@ fn publishable(text: &str) -> String {
     Vec::from_iter(words).join(" ").chars().take(MAX_TEXT_CHARS).collect()
 }
 
-/// Appends `entry` to the log of the checkout at `root`, and updates the page.
-fn append(root: &Path, entry: &Entry) -> Result<()> {
+/// Opens the log of the checkout at `root` for appending, and locks it until the file is dropped.
+fn lock_log(root: &Path) -> Result<File> {
     let log = File::options().create(true).append(true).open(root.join(LOG));
-    let mut log = log.with_context(|| format!("open {LOG}"))?;
+    let log = log.with_context(|| format!("open {LOG}"))?;
 
     // Without the lock, one of two runs that end together could write a page that lacks the other.
     log.lock().with_context(|| format!("lock {LOG}"))?;
+    Ok(log)
+}
+
+/// Appends `entry` to the log of the checkout at `root`, and updates the page.
+fn append(root: &Path, entry: &Entry) -> Result<()> {
+    let mut log = lock_log(root)?;
     let line = serde_json::to_string(entry)? + "\n";
     log.write_all(line.as_bytes()).with_context(|| format!("write {LOG}"))?;
     write_page(root)
 }
 
-/// Renders the page of the checkout at `root` from its log.
-pub(crate) fn write_page(root: &Path) -> Result<()> {
+/// Sets the cause of the failure in line `number` of the log of the checkout at `root`, and updates the page.
+fn explain(root: &Path, number: usize, cause: &str) -> Result<()> {
+    let cause = Vec::from_iter(cause.split_whitespace()).join(" ");
+    ensure!(!cause.is_empty(), "the cause is empty");
+
+    let _log = lock_log(root)?;
+    let mut entries = read_log(root)?;
+    let entry = number.checked_sub(1).and_then(|index| entries.get_mut(index));
+    let failure = entry
+        .filter(|entry| entry.failed)
+        .with_context(|| format!("no failure has the number {number}; see the table of failures in {PAGE}"))?;
+    eprintln!("setting the cause of `{}` on {}", failure.name, failure.commit);
+    failure.cause = Some(cause);
+
+    let mut text = String::new();
+    for entry in &entries {
+        text += &serde_json::to_string(entry)?;
+        text.push('\n');
+    }
+
+    // The file is not replaced, because a run that waits for the lock would then append to the old one.
+    fs::write(root.join(LOG), text).with_context(|| format!("write {LOG}"))?;
+    write_page(root)
+}
+
+/// Renders the page of the checkout at `root` from its log, which the caller has locked.
+fn write_page(root: &Path) -> Result<()> {
     fs::write(root.join(PAGE), page::render(&read_log(root)?)).with_context(|| format!("write {PAGE}"))
 }
 
@@ -167,7 +225,23 @@ fn read_log(root: &Path) -> Result<Vec<Entry>> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+
     use super::*;
+
+    fn empty_checkout(test: &str) -> PathBuf {
+        let root = std::env::temp_dir().join(format!("hanse-record-{test}-{}", std::process::id()));
+        fs::create_dir_all(root.join("docs")).unwrap();
+        root
+    }
+
+    fn entry(failed: bool) -> Entry {
+        Entry {
+            failed,
+            summary: Some(Summary::default()),
+            ..Entry::default()
+        }
+    }
 
     #[test]
     fn committed_page_is_rendered_from_the_log() {
@@ -177,25 +251,43 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_runs_are_all_kept() {
-        let root = std::env::temp_dir().join(format!("hanse-record-{}", std::process::id()));
-        fs::create_dir_all(root.join("docs")).unwrap();
+    fn concurrent_runs_and_causes_are_all_kept() {
+        let root = empty_checkout("concurrent");
+        for _ in 0..16 {
+            append(&root, &entry(true)).unwrap();
+        }
 
         std::thread::scope(|scope| {
-            for number in 0..16 {
+            for number in 1..=16 {
                 let root = &root;
-                let entry = Entry {
-                    failed: number == 0,
-                    summary: Some(Summary::default()),
-                    ..Entry::default()
-                };
-                scope.spawn(move || append(root, &entry).unwrap());
+                scope.spawn(move || append(root, &entry(false)).unwrap());
+                scope.spawn(move || explain(root, number, "A race.").unwrap());
             }
         });
 
         let page = fs::read_to_string(root.join(PAGE)).unwrap();
         fs::remove_dir_all(root).unwrap();
-        assert!(page.contains("| 15 of 16; 1 failed |"), "{page}");
+        assert!(page.contains("| 16 of 32; 16 failed |"), "{page}");
+        assert_eq!(page.matches("| A race. |").count(), 16, "{page}");
+    }
+
+    #[test]
+    fn cause_is_set_only_on_the_failure_with_its_number() {
+        let root = empty_checkout("explain");
+        for failed in [true, false, true] {
+            append(&root, &entry(failed)).unwrap();
+        }
+
+        explain(&root, 1, "A first guess, which is longer.").unwrap();
+        explain(&root, 1, "A full\n  disk.").unwrap();
+        for (number, cause) in [(0, "No line."), (2, "A pass."), (3, " "), (4, "No line.")] {
+            assert!(explain(&root, number, cause).is_err(), "{number}");
+        }
+
+        let entries = read_log(&root).unwrap();
+        fs::remove_dir_all(root).unwrap();
+        let causes = Vec::from_iter(entries.iter().map(|entry| entry.cause.as_deref()));
+        assert_eq!(causes, [Some("A full disk."), None, None]);
     }
 
     #[test]

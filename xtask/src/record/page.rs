@@ -18,6 +18,9 @@ their result to [a log](verification.jsonl), and render this page from it. After
 renders it again. Do not edit either file by hand. What is not listed has no recorded run.
 A run that is interrupted, for example with Ctrl-C, is not recorded.
 
+When you know why a run failed, add that to its row under [Failures](#failures) with
+`cargo xtask verification --explain NUMBER \"CAUSE\"`. Name the commit that fixed it, if there is one.
+
 These results do not count as passes:
 
 - **Failed:** a test or a checker failed, or the command ended with an error, even one of its build.
@@ -47,10 +50,10 @@ Each set of arguments has its own row, apart from the seed. So do the chaos runs
 const FAILURES: &str = "
 ## Failures
 
-The newest is first.
+The newest is first. The result says what failed, and the cause says why. The number is the run's line in the log.
 
-| Run | Result | Arguments | Date (UTC) | Commit | Build | Time |
-|---|---|---|---|---|---|---|
+| Number | Run | Cause | Result | Arguments | Date (UTC) | Commit | Build | Time |
+|---|---|---|---|---|---|---|---|---|
 ";
 
 /// The class of a run's result. [`INTRODUCTION`] defines each.
@@ -83,10 +86,10 @@ impl<'a> Variant<'a> {
     }
 }
 
-/// Returns the page for `entries`, which are in the order of the log.
-pub(super) fn render(entries: &[Entry]) -> String {
+/// Returns the page for the entries of `log`.
+pub(super) fn render(log: &[Entry]) -> String {
     // A merge can leave the log out of order.
-    let mut entries = Vec::from_iter(entries);
+    let mut entries = Vec::from_iter(log);
     entries.sort_by_key(|&entry| &entry.date);
 
     let mut groups: BTreeMap<Variant<'_>, Vec<&Entry>> = BTreeMap::new();
@@ -101,11 +104,21 @@ pub(super) fn render(entries: &[Entry]) -> String {
         }
     }
 
-    page += FAILURES;
-    for entry in entries.iter().rev().filter(|entry| entry.failed) {
-        page += &format!("| `{}` | {} |\n", entry.name, cells(entry));
-    }
+    page += &failures(log);
     page
+}
+
+fn failures(log: &[Entry]) -> String {
+    let mut failed = Vec::from_iter((1_usize..).zip(log).filter(|(_, entry)| entry.failed));
+    failed.sort_by_key(|&(_, entry)| &entry.date);
+
+    let mut section = FAILURES.to_owned();
+    for (number, entry) in failed.into_iter().rev() {
+        let cause = entry.cause.as_deref().unwrap_or("**The cause is not known.**");
+        let cause = cause.replace('|', "\\|");
+        section += &format!("| {number} | `{}` | {cause} | {} |\n", entry.name, cells(entry));
+    }
+    section
 }
 
 fn is_benchmark(entry: &Entry) -> bool {
@@ -159,7 +172,7 @@ fn result(entry: &Entry) -> String {
     let targets = summary.met.len() + missed;
 
     let mut text = match rating(entry) {
-        Rating::Failed if summary.failures.is_empty() => "**Failed**; the cause was not recorded".to_owned(),
+        Rating::Failed if summary.failures.is_empty() => "**Failed**; what failed was not recorded".to_owned(),
         Rating::Failed => format!("**Failed**: {}", list(&summary.failures)),
         Rating::Missed => format!("**Missed** {missed} of {targets} targets: {}", list(&summary.missed)),
         Rating::Partial => "**Partial**".to_owned(),
@@ -220,6 +233,26 @@ mod tests {
 
         assert!(page.contains("| 1 of 2; 1 failed | Passed | --seed=8 |"), "{page}");
         assert!(page.contains("| **Failed**: a\\|b | --seed=7 |"), "{page}");
+    }
+
+    #[test]
+    fn failure_shows_its_line_and_its_cause_or_that_none_is_known() {
+        let page = render(&[
+            Entry {
+                date: "2027-01-02".to_owned(),
+                cause: Some("`a|b` raced.".to_owned()),
+                ..entry("e2e a", "", json!({"failures": ["x"]}))
+            },
+            entry("e2e b", "", json!({})),
+            entry("e2e c", "", json!({"failures": ["y"]})),
+        ]);
+
+        for row in [
+            "| 1 | `e2e a` | `a\\|b` raced. | **Failed**: x |",
+            "| 3 | `e2e c` | **The cause is not known.** | **Failed**: y |",
+        ] {
+            assert!(page.contains(row), "{row}\n{page}");
+        }
     }
 
     #[test]
