@@ -9,11 +9,18 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use hanse_agent_testing::ApiServer;
 use hanse_api::tenants::adoption::AdoptionPlan;
 use hanse_api::tenants::helm_status::LABEL_SYNCED;
+use hanse_base::clock::{Clock, SharedClock};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::io::Write as _;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const OWNER: Owner<'static> = Owner {
@@ -25,7 +32,8 @@ const OWNER: Owner<'static> = Owner {
 #[tokio::test]
 async fn namespaces_are_planned_adopted_and_released() {
     let server = ApiServer::start().await;
-    // This runs first, because a change of the policy takes effect with a delay.
+    Box::pin(write_in_flight_is_found_after_an_interruption(&server.api)).await;
+    // This runs early, because a change of the policy takes effect with a delay.
     Box::pin(ingress_cannot_name_the_backend_of_another_namespace(&server.api)).await;
     Box::pin(plan_lists_rejected_pods_and_changes_nothing(&server.api)).await;
     Box::pin(release_undoes_an_adoption(&server.api)).await;
@@ -104,6 +112,67 @@ async fn create_site(api: &ApiClient, name: &str, services: &[&str]) -> Adoption
     adoption
 }
 
+/// A clock with which the test decides when the wait for writes in flight ends.
+struct SettlingClock {
+    source: SharedClock,
+    has_begun: Arc<Notify>,
+    may_end: Arc<Notify>,
+}
+
+impl Clock for SettlingClock {
+    fn wall(&self) -> hanse_api::Timestamp {
+        self.source.wall()
+    }
+
+    fn mono(&self) -> Duration {
+        self.source.mono()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        if duration != backend_names::SETTLE_TIME {
+            return self.source.sleep(duration);
+        }
+        self.has_begun.notify_one();
+        self.may_end.clone().notified_owned().boxed()
+    }
+}
+
+async fn write_in_flight_is_found_after_an_interruption(api: &ApiClient) {
+    for name in ["wiki", "wiki-a"] {
+        let adoption = create_site(api, name, &[]).await;
+        let mut claim = claim(api, name, &adoption);
+        claim.owner.cluster = "us";
+        claim.commit(&claim.check().await.unwrap().unwrap()).await.unwrap();
+    }
+    let reserved = async |name| metadata(api, name).await["annotations"]["hanse.dev/reserved-backends"].take();
+
+    let clock = Arc::new(SettlingClock {
+        source: api.clock.clone(),
+        has_begun: Arc::default(),
+        may_end: Arc::default(),
+    });
+    let mut settling = api.clone();
+    settling.clock = clock.clone();
+
+    let known = BTreeSet::new();
+    let start_and_wait = async || {
+        let mut reserve = Box::pin(backend_names::reserve(&settling, "us", &known));
+        tokio::select! {
+            outcome = &mut reserve => panic!("the reservation has not waited: {outcome:?}"),
+            () = clock.has_begun.notified() => reserve,
+        }
+    };
+    drop(start_and_wait().await);
+    assert_eq!(reserved("wiki").await, "a-*");
+
+    // No policy is installed, so the Ingress is stored like one that was admitted before the annotation.
+    let retry = start_and_wait().await;
+    api.create(&ingresses("wiki"), &ingress("a-late", "80")).await.unwrap();
+    clock.may_end.notify_one();
+    retry.await.unwrap();
+    assert_eq!(reserved("wiki-a").await, "late-80");
+}
+
 async fn ingress_cannot_name_the_backend_of_another_namespace(api: &ApiClient) {
     let outer = create_site(api, "blog", &["a-b-early"]).await;
     let inner = create_site(api, "blog-a-b", &["early"]).await;
@@ -122,7 +191,9 @@ async fn ingress_cannot_name_the_backend_of_another_namespace(api: &ApiClient) {
     for claim in [claim(api, "blog", &outer), claim(api, "blog-a-b", &inner)] {
         claim.commit(&claim.check().await.unwrap().unwrap()).await.unwrap();
     }
-    let known = Box::pin(backend_names::reserve(api, "eu")).await.unwrap();
+    let known = Box::pin(backend_names::reserve(api, "eu", &BTreeSet::new()))
+        .await
+        .unwrap();
     let expected = [outer, inner].map(|adoption| Ownership {
         namespace_uid: adoption.namespace_uid,
         owner_uid: OWNER.uid.to_owned(),

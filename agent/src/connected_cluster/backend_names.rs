@@ -32,7 +32,7 @@ const MAX_NAMESPACES: usize = 50_000;
 const MAX_BACKENDS: usize = 50_000;
 /// Time within which all API servers learn of an annotation, and store the writes that they have admitted without it.
 /// Kubernetes offers no way to wait for either.
-const SETTLE_TIME: Duration = Duration::from_secs(3);
+pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// A namespace with its owner. A release removes the annotation, so the next owner needs it again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,30 +124,45 @@ fn inner_prefixes(outer: &Listed, inner: &[Listed]) -> BTreeSet<String> {
 }
 
 /// Annotates the namespaces of `cluster` with the backends that they must not add. Returns those that it has
-/// considered. Two calls must not overlap.
-pub(crate) async fn reserve(api: &ApiClient, cluster: &str) -> Result<BTreeSet<Ownership>, ApiError> {
+/// considered, which the next call takes as `known`. Two calls must not overlap.
+pub(crate) async fn reserve(
+    api: &ApiClient,
+    cluster: &str,
+    known: &BTreeSet<Ownership>,
+) -> Result<BTreeSet<Ownership>, ApiError> {
     let label = cluster_label(cluster);
     let is_own = |namespace: &&Listed| namespace.cluster.as_ref() == Some(&label);
+    let is_new = |namespace: &Listed| !known.contains(&namespace.ownership);
     let mut namespaces = list_namespaces(api).await?;
 
-    let mut known = BTreeSet::new();
+    // The annotation cannot tell whether to wait, because a call that was interrupted may have just written it.
+    let mut has_new_pair = false;
+    for (outer, inner) in nest(&mut namespaces).filter(|(outer, _)| is_own(outer)) {
+        if !outer.reserved.contains(EVERY_BACKEND) {
+            annotate(api, outer, &outer.reserved | &inner_prefixes(outer, inner)).await?;
+        }
+
+        let mut own_inner = inner.iter().filter(is_own);
+        has_new_pair |= own_inner.any(|inner| is_new(outer) || is_new(inner));
+    }
+    if has_new_pair {
+        api.clock.sleep(SETTLE_TIME).await;
+    }
+
+    let mut considered = BTreeSet::new();
     // The names that outer namespaces use, by the inner one. That comes later in the order.
     let mut taken = BTreeMap::<&str, BTreeSet<String>>::new();
     for (namespace, inner) in nest(&mut namespaces) {
-        let mut is_newly_restricted = false;
         if is_own(&namespace) {
             let mut reserved = taken.remove(namespace.name.as_str()).unwrap_or_default();
             reserved.extend(inner_prefixes(namespace, inner));
-            is_newly_restricted = annotate(api, namespace, reserved).await?;
-            known.insert(namespace.ownership.clone());
+            annotate(api, namespace, reserved).await?;
+            considered.insert(namespace.ownership.clone());
         }
 
         let own_inner = Vec::from_iter(inner.iter().filter(is_own));
         if own_inner.is_empty() {
             continue;
-        }
-        if is_newly_restricted {
-            api.clock.sleep(SETTLE_TIME).await;
         }
 
         let record = |backend: Backend| {
@@ -165,24 +180,22 @@ pub(crate) async fn reserve(api: &ApiClient, cluster: &str) -> Result<BTreeSet<O
         };
         for_each_backend(api, &namespace.name, record).await?;
     }
-    Ok(known)
+    Ok(considered)
 }
 
-/// Returns true if the annotation has gained an entry.
-async fn annotate(api: &ApiClient, namespace: &Listed, mut reserved: BTreeSet<String>) -> Result<bool, ApiError> {
+async fn annotate(api: &ApiClient, namespace: &Listed, mut reserved: BTreeSet<String>) -> Result<(), ApiError> {
     if reserved.len() > MAX_ENTRIES {
         reserved = BTreeSet::from([EVERY_BACKEND.to_owned()]);
     }
     if reserved == namespace.reserved {
-        return Ok(false);
+        return Ok(());
     }
 
-    let has_grown = !reserved.is_subset(&namespace.reserved);
     let list = Some(Vec::from_iter(reserved).join(",")).filter(|list| !list.is_empty());
     let patch = json!({"metadata": {"annotations": {RESERVED_BACKENDS: list}}});
     let path = format!("/api/v1/namespaces/{}", namespace.name);
     optional(api.merge(&path, &patch).await)?;
-    Ok(has_grown)
+    Ok(())
 }
 
 /// Returns a backend of `namespace` that already has the same name as one of another namespace, if there is one.

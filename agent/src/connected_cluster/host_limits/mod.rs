@@ -140,7 +140,8 @@ impl<'a> NamespaceLimits<'a> {
         };
         let mut applied = self.host.applied_policy.lock().await;
         if !applied.known_namespaces.contains(&ownership) {
-            applied.known_namespaces = Box::pin(backend_names::reserve(&api, self.owner.cluster)).await?;
+            let reserve = backend_names::reserve(&api, self.owner.cluster, &applied.known_namespaces);
+            applied.known_namespaces = Box::pin(reserve).await?;
         }
         drop(applied);
 
@@ -355,7 +356,8 @@ impl<'a> NamespaceLimits<'a> {
 
         // A failure may concern another namespace, so it must not stop the quotas of this one.
         if self.config().admission_policy {
-            match Box::pin(backend_names::reserve(api, self.owner.cluster)).await {
+            let reserve = backend_names::reserve(api, self.owner.cluster, &applied.known_namespaces);
+            match Box::pin(reserve).await {
                 Ok(known) => applied.known_namespaces = known,
                 Err(error) => {
                     self.host.limit_failures.inc();
