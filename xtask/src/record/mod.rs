@@ -2,6 +2,7 @@
 //! `cargo xtask verification` adds the cause of a failure afterwards.
 
 mod page;
+mod seeds;
 #[path = "../../../chaos-tests/src/summary.rs"]
 #[allow(unreachable_pub, dead_code, reason = "the file is shared with hanse-chaos-tests")]
 mod summary;

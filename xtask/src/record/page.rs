@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Entry;
+use super::seeds::Seeds;
 use crate::step;
 
 /// Number of failures, missed targets or omissions that a row shows. The log has all.
@@ -36,6 +37,25 @@ was overwritten before a commit is missing.
 \"Modified\" means that the checkout differed from the commit in more than its documentation. Times include builds. The
 build is a Cargo profile, or the directory of `HANSE_BIN` and the start of its SHA-256 checksum. `dist` holds the files
 of a release. Such a binary can be older than the commit, which then identifies only the tests.
+";
+
+const BINARIES: &str = "
+## Runs on each binary
+
+These are the runs whose build has a checksum, with their passes. The binary that was used last is first.
+
+| Build | Last used (UTC) | Passed every time | Other runs |
+|---|---|---|---|
+";
+
+const SEEDS: &str = "
+## Seeds of the simulation
+
+Each seed counts once in a row, whatever its workload and length, and as failed if it has ever failed there. A run that
+ended early adds no passes, so use `--keep-going`. The commit that was used last is first.
+
+| Commit | Last used (UTC) | Seeds that passed | Seeds that failed |
+|---|---|---|---|
 ";
 
 const LAST_RUNS: &str = "
@@ -92,20 +112,81 @@ pub(super) fn render(log: &[Entry]) -> String {
     let mut entries = Vec::from_iter(log);
     entries.sort_by_key(|&entry| &entry.date);
 
-    let mut groups: BTreeMap<Variant<'_>, Vec<&Entry>> = BTreeMap::new();
-    for &entry in &entries {
-        groups.entry(Variant::of(entry)).or_default().push(entry);
-    }
-
-    let mut page = format!("{INTRODUCTION}{LAST_RUNS}");
-    for runs in groups.values() {
-        if let Some(last) = runs.last() {
-            page += &format!("| `{}` | {} | {} |\n", last.name, passes(runs), cells(last));
-        }
-    }
-
+    let mut page = INTRODUCTION.to_owned();
+    page += &binaries(&entries);
+    page += &seeds(&entries);
+    page += &last_runs(&entries);
     page += &failures(log);
     page
+}
+
+fn by_variant<'a>(entries: &[&'a Entry]) -> BTreeMap<Variant<'a>, Vec<&'a Entry>> {
+    let mut groups: BTreeMap<Variant<'_>, Vec<&Entry>> = BTreeMap::new();
+    for &entry in entries {
+        groups.entry(Variant::of(entry)).or_default().push(entry);
+    }
+    groups
+}
+
+/// Groups the `entries` that have the same `key`. The groups, and the entries of each, begin with the newest.
+fn newest_first<'a>(entries: &[&'a Entry], key: fn(&Entry) -> &str) -> Vec<Vec<&'a Entry>> {
+    let mut groups: Vec<Vec<&Entry>> = Vec::new();
+    for &entry in entries.iter().rev() {
+        match groups.iter_mut().find(|group| key(group[0]) == key(entry)) {
+            Some(group) => group.push(entry),
+            None => groups.push(vec![entry]),
+        }
+    }
+    groups
+}
+
+fn binaries(entries: &[&Entry]) -> String {
+    // A space separates the checksum from the directory. A profile has neither.
+    let prebuilt = Vec::from_iter(entries.iter().copied().filter(|entry| entry.build.contains(' ')));
+
+    let mut section = BINARIES.to_owned();
+    for runs in newest_first(&prebuilt, |entry| &entry.build) {
+        let mut passed = Vec::new();
+        let mut others = Vec::new();
+        for (variant, runs) in by_variant(&runs) {
+            let command = format!("{} {}", variant.name, variant.arguments.join(" "));
+            let item = format!("{} ({})", escape(command.trim_end()), passes(&runs));
+            if runs.iter().all(|run| rating(run) == Rating::Passed) {
+                passed.push(item);
+            } else {
+                others.push(item);
+            }
+        }
+
+        let Entry { build, date, .. } = runs[0];
+        section += &format!("| {build} | {date} | {} | {} |\n", passed.join(", "), others.join(", "));
+    }
+    section
+}
+
+fn seeds(entries: &[&Entry]) -> String {
+    let simulations = Vec::from_iter(entries.iter().copied().filter(|entry| entry.name == "sim"));
+    let counts = |runs: &[&Entry]| {
+        let seeds = Seeds::of(runs);
+        format!("{} | {}", seeds.passed.len(), seeds.failed.len())
+    };
+
+    let mut section = SEEDS.to_owned();
+    for runs in newest_first(&simulations, |entry| &entry.commit) {
+        section += &format!("| {} | {} | {} |\n", runs[0].commit, runs[0].date, counts(&runs));
+    }
+    section += &format!("| All commits | | {} |\n", counts(&simulations));
+    section
+}
+
+fn last_runs(entries: &[&Entry]) -> String {
+    let mut section = LAST_RUNS.to_owned();
+    for runs in by_variant(entries).values() {
+        if let Some(last) = runs.last() {
+            section += &format!("| `{}` | {} | {} |\n", last.name, passes(runs), cells(last));
+        }
+    }
+    section
 }
 
 fn failures(log: &[Entry]) -> String {
@@ -153,7 +234,7 @@ fn passes(runs: &[&Entry]) -> String {
     text
 }
 
-/// Returns the cells that both tables have, from the result to the time.
+/// Returns the cells that the tables of last runs and of failures share, from the result to the time.
 fn cells(entry: &Entry) -> String {
     format!(
         "{} | {} | {} | {} | {} | {}",
@@ -253,6 +334,45 @@ mod tests {
         ] {
             assert!(page.contains(row), "{row}\n{page}");
         }
+    }
+
+    #[test]
+    fn each_binary_lists_only_its_own_runs() {
+        let on = |build: &str, entry: Entry| Entry {
+            build: build.to_owned(),
+            ..entry
+        };
+        let page = render(&[
+            on("dist 2", entry("e2e a", "--all", json!({}))),
+            on("dist 1", entry("e2e a", "", json!({"failures": ["x"]}))),
+            on("dist 1", entry("e2e a", "", json!({}))),
+            on("dist 2", entry("chaos b", "--seed=1", json!({}))),
+            on("dist 2", entry("chaos b", "--seed=2", json!({}))),
+            on("dev", entry("e2e c", "", json!({}))),
+        ]);
+
+        let rows = "\
+            | dist 2 |  | chaos b (2 of 2), e2e a --all (1 of 1) |  |\n\
+            | dist 1 |  |  | e2e a (1 of 2; 1 failed) |\n";
+        assert!(page.contains(&format!("{BINARIES}{rows}{SEEDS}")), "{page}");
+    }
+
+    #[test]
+    fn repeated_seeds_count_once_per_commit() {
+        let on = |commit: &str, entry: Entry| Entry {
+            commit: commit.to_owned(),
+            ..entry
+        };
+        let page = render(&[
+            on("a", entry("sim", "--seed=1 --seeds=10", json!({}))),
+            on("a", entry("sim", "--seed=6 --seeds=10", json!({}))),
+            on("a", entry("sim", "--seed=2 --seeds=1", json!({"failures": ["seed 2"]}))),
+            on("b", entry("sim", "--seed=15 --seeds=3", json!({}))),
+            on("b", entry("chaos random", "--seed=99", json!({}))),
+        ]);
+
+        let rows = "| b |  | 3 | 0 |\n| a |  | 14 | 1 |\n| All commits | | 16 | 1 |\n";
+        assert!(page.contains(rows), "{page}");
     }
 
     #[test]
