@@ -288,6 +288,8 @@ apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 cgroupRoot: /$cgroup_root
 failCgroupV1: false
+# If the machine has iptables, these chains would block the loopback addresses of the servers.
+makeIPTablesUtilChains: false
 volumePluginDir: /var/lib/kubelet/volume-plugins
 imageGCHighThresholdPercent: 100
 imageGCLowThresholdPercent: 99
