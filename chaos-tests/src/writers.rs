@@ -9,7 +9,7 @@ use serde_json::json;
 use std::time::Duration;
 
 /// Classifies the result of a create request.
-fn outcome<T>(result: kube::Result<T>) -> WriteOutcome {
+pub fn outcome<T>(result: kube::Result<T>) -> WriteOutcome {
     match result {
         Ok(_) => WriteOutcome::Acknowledged,
         Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => WriteOutcome::AlreadyExists,

@@ -9,7 +9,7 @@ const WINDOW_SAMPLES: usize = 5;
 /// Minimum number of samples for a verdict.
 pub const MIN_SAMPLES: usize = WARM_UP_SAMPLES + 2 * WINDOW_SAMPLES;
 /// Tolerance for partly used pages of the allocator, and for the index of the records that are retained by design.
-const TOLERANCE_KIB: u64 = 4 << 10;
+pub const TOLERANCE_KIB: u64 = 4 << 10;
 /// The gauges of the caches that grow up to a limit, and do not shrink when objects are deleted.
 const CACHE_GAUGES: [&str; 2] = ["hanse_engine_cache_bytes", "hanse_store_log_cache_bytes"];
 
@@ -48,12 +48,25 @@ pub fn check(samples_kib: &[u64]) -> Result<String> {
     let count = samples_kib.len();
     ensure!(count >= MIN_SAMPLES, "{count} samples are too few for a verdict");
 
-    let before = median(&samples_kib[WARM_UP_SAMPLES..][..WINDOW_SAMPLES]);
-    let after = median(&samples_kib[count - WINDOW_SAMPLES..]);
-    let limit = before + TOLERANCE_KIB;
+    let before = &samples_kib[WARM_UP_SAMPLES..][..WINDOW_SAMPLES];
+    let after = &samples_kib[count - WINDOW_SAMPLES..];
+    compare(before, after, TOLERANCE_KIB)
+}
 
-    let change = format!("{before} -> {after} KiB (limit {limit})");
-    ensure!(after <= limit, "memory leaks: {change}");
+/// Compares the medians of two periods, and returns a description of the change. The samples can have any unit.
+///
+/// # Errors
+///
+/// Returns an error if the median grew by more than `tolerance`, or if a period has no sample.
+pub fn compare(before: &[u64], after: &[u64], tolerance: u64) -> Result<String> {
+    ensure!(!before.is_empty() && !after.is_empty(), "a period has no sample");
+
+    let before = median(before);
+    let after = median(after);
+    let limit = before + tolerance;
+
+    let change = format!("{before} -> {after} (limit {limit})");
+    ensure!(after <= limit, "it keeps growing: {change}");
     Ok(change)
 }
 

@@ -48,6 +48,17 @@ impl Process {
         let pid = Pid::from_raw(self.pid).ok_or_else(|| anyhow!("invalid PID"))?;
         kill_process(pid, Signal::STOP).with_context(|| format!("kill -STOP {}", self.pid))
     }
+
+    /// Sends SIGCONT, which ends a [pause](Self::pause).
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process has exited.
+    pub fn resume(&self) -> Result<()> {
+        ensure!(self.is_alive(), "process {} has already exited", self.pid);
+        let pid = Pid::from_raw(self.pid).ok_or_else(|| anyhow!("invalid PID"))?;
+        kill_process(pid, Signal::CONT).with_context(|| format!("kill -CONT {}", self.pid))
+    }
 }
 
 /// A child process that is killed when this is dropped.

@@ -28,7 +28,7 @@ const KEYS_PER_ROUND: u64 = 5;
 /// The backups that are counted, with their flags. That of a regional group has key spaces, but not its registry.
 const BACKUPS: [(&str, &str); 2] = [("management", ""), ("eu-local", "--store-group eu-local")];
 /// The processes of a region, with the ports of their metrics.
-const ROLES: [(&str, u16); 2] = [("server", 8447), ("agent", 8448)];
+pub(crate) const ROLES: [(&str, u16); 2] = [("server", 8447), ("agent", 8448)];
 /// Tolerance for pooled connections. A leak of one descriptor per round exceeds it well within the hour.
 const DESCRIPTOR_TOLERANCE: u64 = 8;
 /// The interval of the `expiry` controller, and a minute for its work.
@@ -137,19 +137,25 @@ fn count_keys(site: &Installation, registry: &str, flags: &str, levels: &mut Lev
     Ok(leftovers)
 }
 
-fn count_descriptors(site: &Installation, role: &str, region: &str, levels: &mut Levels) -> Result<()> {
-    let pid = site.process(role, region)?.pid;
-    let name = format!("{role} {region}");
-
+pub(crate) fn count_descriptors(pid: i32) -> Result<u64> {
+    let mut count = 0;
     for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
         // RocksDB keeps its tables open, up to a limit. The link to a deleted one has another ending, and counts.
         let target = fs::read_link(entry?.path()).unwrap_or_default();
-        *level(levels, &name, DESCRIPTORS) += u64::from(target.extension().is_none_or(|ending| ending != "sst"));
+        if target.extension().is_none_or(|ending| ending != "sst") {
+            count += 1;
+        }
     }
+    Ok(count)
+}
+
+fn measure_descriptors(site: &Installation, role: &str, region: &str, levels: &mut Levels) -> Result<()> {
+    let pid = site.process(role, region)?.pid;
+    *level(levels, &format!("{role} {region}"), DESCRIPTORS) = count_descriptors(pid)?;
     Ok(())
 }
 
-fn scrape(site: &Installation, subnet: u8, port: u16) -> Result<String> {
+pub(crate) fn scrape(site: &Installation, subnet: u8, port: u16) -> Result<String> {
     metrics::get(&format!("{}:{port}", site.ip(subnet, 1)), "/metrics", None)
 }
 
@@ -188,10 +194,10 @@ fn sample_memory(site: &Installation) -> Result<BTreeMap<String, u64>> {
 fn measure(site: &Installation) -> Result<Levels> {
     let mut levels = Levels::new();
     let mut leftovers = Vec::new();
-    count_descriptors(site, "load-balancer", "", &mut levels)?;
+    measure_descriptors(site, "load-balancer", "", &mut levels)?;
     for (region, subnet) in REGIONS.into_iter().zip(1..) {
         for (role, port) in ROLES {
-            count_descriptors(site, role, region, &mut levels)?;
+            measure_descriptors(site, role, region, &mut levels)?;
             let text = scrape(site, subnet, port)?;
             if role == "server" {
                 *level(&mut levels, &format!("{role} {region}"), ENGINE_CACHES) = engine_caches_mib(&text)?;
@@ -294,8 +300,8 @@ fn memory_descriptors_and_keys_return_to_their_level() -> Result<()> {
     let mut leaks = Vec::new();
     for (process, samples) in samples {
         match memory_leak::check(&samples) {
-            Ok(change) => println!("{process}: {change}"),
-            Err(error) => leaks.push(format!("{process}: {error}")),
+            Ok(change) => println!("{process}, memory in KiB: {change}"),
+            Err(error) => leaks.push(format!("{process}, memory in KiB: {error}")),
         }
     }
     ensure!(leaks.is_empty(), "{}", leaks.join("\n"));

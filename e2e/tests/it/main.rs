@@ -15,6 +15,7 @@ mod e2e_certificates;
 mod e2e_churn;
 mod e2e_clients;
 mod e2e_clouds;
+mod e2e_endurance;
 mod e2e_fairness;
 mod e2e_gpu;
 mod e2e_groups;

@@ -48,6 +48,8 @@ enum Suite {
     Soak,
     /// An hour of tenant clusters, nodes, access keys and snapshots leaks no memory, file descriptor or key
     Churn,
+    /// An hour of GPU jobs, backups and random faults on real nodes loses and leaks nothing. Needs root
+    Endurance,
     /// Real kubelets in local namespaces, from OpenTofu and joined by hand. Needs root
     Nodes,
     /// Queued training jobs and AI workloads, with real kubelets, the real Kueue and fake GPUs. Needs root
@@ -122,6 +124,7 @@ impl Suite {
                 | Self::Pod
                 | Self::Nodes
                 | Self::Gpu
+                | Self::Endurance
                 | Self::Conformance
                 | Self::Chaos
                 | Self::Checkers
@@ -215,6 +218,12 @@ fn run_suite(suite: Suite, options: &Options, summary: &mut Summary) -> Result<(
         }
         Suite::Gpu => {
             tools::gpu_stack::ensure()?;
+        }
+        Suite::Endurance => {
+            tools::local_node::ensure()?;
+            tools::gpu_stack::fake_gpu()?;
+            // It prints its progress.
+            tests.arg("--no-capture");
         }
         Suite::Checkers => {
             tests.env("HANSE_BIN", build::hanse_with_planted_bugs()?);
