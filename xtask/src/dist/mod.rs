@@ -57,9 +57,12 @@ pub(crate) struct Options {
     /// Package this build of the client alone instead of building one
     #[arg(long, value_name = "FILE")]
     client: Option<PathBuf>,
+    /// Write only the programs and licences that deploy/Dockerfile copies, into target/image-files
+    #[arg(long, conflicts_with = "client")]
+    image_files: bool,
 }
 
-/// Builds the files of a release into `target/dist`.
+/// Builds the files of a release into `target/dist`, or those for the Dockerfile into `target/image-files`.
 pub(crate) fn run(options: &Options) -> Result<()> {
     tools::packages::on_path("dpkg-deb").context("dpkg is missing; build on Debian 12, for example in a container")?;
     tools::packages::install_build_packages()?;
@@ -76,6 +79,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         None => build::hanse(Profile::Release)?,
     };
     baseline::check_program(&binary)?;
+
+    if options.image_files {
+        return write_image_files(&binary, &target.join("image-files"));
+    }
 
     let client = match &options.client {
         Some(client) => client.clone(),
@@ -157,6 +164,21 @@ fn package(binary: &Path, client: &Path, dist: &Path) -> Result<()> {
             programs.push(image::Tool::new(out.join(file), "/usr/share/doc/hanse"));
         }
         write_image_and_charts(&out.join("hanse"), &programs, scratch, out)
+    })
+}
+
+/// Replaces `dir` with the files that `deploy/Dockerfile` adds to Debian, whose packages have their own licences.
+fn write_image_files(binary: &Path, dir: &Path) -> Result<()> {
+    reject_planted_bugs(binary)?;
+    let helm = tools::programs::helm()?;
+    let tofu = tools::programs::tofu()?;
+
+    replace(dir, |out, scratch| {
+        split_symbols(binary, &out.join("hanse"), &scratch.join("hanse.debug"))?;
+        fs::copy(&helm, out.join("helm")).context("copy helm")?;
+        fs::copy(&tofu, out.join("tofu")).context("copy tofu")?;
+        fs::copy(cargo::root().join("LICENSE"), out.join("LICENSE")).context("copy LICENSE")?;
+        sbom::write_image_licenses(&[&helm, &tofu], out).context("write the licences")
     })
 }
 

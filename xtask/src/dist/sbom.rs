@@ -22,8 +22,7 @@ type Artifact = (&'static str, Vec<Component>);
 
 /// Writes the SBOM and both files of licences into `out`, which has the binary.
 pub(super) fn write(kwok: &Path, tools: &[image::Tool], out: &Path) -> Result<()> {
-    let mut binary = inventory::crates(&["--package=hanse", UNIFY_FEATURES])?;
-    binary.extend(inventory::npm_packages()?);
+    let binary = binary_components()?;
 
     let client = |flag| inventory::crates(&[&CLIENT[..], &[flag]].concat());
     let mut artifacts = vec![
@@ -47,6 +46,22 @@ pub(super) fn write(kwok: &Path, tools: &[image::Tool], out: &Path) -> Result<()
     artifacts.push(("hanse-image", image));
     let file = out.join(format!("hanse-{VERSION}.cdx.json"));
     Ok(fs::write(file, format!("{:#}\n", document(&artifacts)))?)
+}
+
+/// Writes the licences of `hanse` and of `go_programs` into `out`.
+pub(super) fn write_image_licenses(go_programs: &[&Path], out: &Path) -> Result<()> {
+    let mut components = binary_components()?;
+    for program in go_programs {
+        components.extend(inventory::go_modules(program)?);
+    }
+    Ok(fs::write(out.join(IMAGE_LICENSES), licenses(&components)?)?)
+}
+
+/// Returns what is linked into `hanse`, including its web UI.
+fn binary_components() -> Result<Vec<Component>> {
+    let mut components = inventory::crates(&["--package=hanse", UNIFY_FEATURES])?;
+    components.extend(inventory::npm_packages()?);
+    Ok(components)
 }
 
 /// Returns the SBOM. It has no time and no serial number, so that it is reproducible.
