@@ -1,4 +1,4 @@
-//! Store groups, partitions and the restore of an installation, under the runtimes `helm` and `pod`.
+//! Store groups, partitions, failback and the restore of an installation, under the runtimes `helm` and `pod`.
 
 use super::both_runtimes::{
     TENANTS, Writers, add_cluster, context, control_plane_containers, create_tenants, finish, start_installation,
@@ -11,6 +11,7 @@ use crate::tenants::{status, uid};
 use anyhow::{Result, ensure};
 use hanse_chaos_tests::Informer;
 use hanse_chaos_tests::writers::config_map_names;
+use hanse_e2e::kube_cluster::KubeCluster;
 use hanse_e2e::{Installation, REGIONS, wait_for_output};
 use hanse_testkit::blocking::eventually;
 
@@ -88,6 +89,61 @@ async fn tenants_migrate_to_a_regional_group_and_work_while_it_is_cut_off() -> R
         check_partition(&site).await
     };
     let outcome = Box::pin(steps).await;
+    finish(site, clusters, outcome)
+}
+
+/// Waits until `cluster` has no namespace of `tenant`.
+fn wait_for_removal(site: &Installation, cluster: &str, tenant: &str) -> Result<()> {
+    let line = format!("get namespaces -o name -l hanse.dev/owner-uid={}", uid(site, tenant)?);
+    wait_for_output("", || site.kubectl(cluster, &line))
+}
+
+async fn check_failback(site: &Installation, clusters: &mut Vec<KubeCluster>) -> Result<()> {
+    step(
+        site,
+        "placement-policy create stay --failover-after 10s --failback=false",
+    )?;
+    step(site, "placement-policy create return --failback-after 5s")?;
+    create_tenants(site, "--placement-policy stay")?;
+    // With a second host from the beginning, a slow start would be a reason to fail over.
+    clusters.push(add_cluster(site, "us")?);
+
+    let writers = Writers::start(site, "us", "outage").await?;
+    let mut drill = start_drill(site, "120s")?;
+    wait_for_host(site, "kube-us")?;
+    wait_until_working(site, "us", "away")?;
+    ensure!(drill.0.wait()?.success(), "{}", site.run("cat drill.log")?);
+    writers.finish().await?;
+
+    let writers = Writers::start(site, "us", "return").await?;
+    for tenant in TENANTS {
+        step(site, &format!("update {tenant} --placement-policy return --yes"))?;
+    }
+    wait_for_host(site, "kube-eu")?;
+    for tenant in TENANTS {
+        let placement = status(site, tenant)?["placement"].take();
+        let history = &placement["history"];
+        let has_returned = history[0]["reason"] == "Failover" && history[1]["failback"] == true;
+        ensure!(has_returned && history[2].is_null(), "{placement}");
+        wait_for_removal(site, "kube-us", tenant)?;
+    }
+
+    // Only a vCluster stops for a move.
+    let mut failures = writers.finish().await?;
+    failures.retain(|failure| !failure.starts_with("helm:"));
+    ensure!(failures.is_empty(), "writes have failed: {failures:#?}");
+
+    wait_until_working(site, "eu", "back")?;
+    site.wait_for("timeout 30 kubectl --context hanse_helm_default exec deployment/away -- true")
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tenants_fail_back_with_what_was_written_while_they_were_away() -> Result<()> {
+    let site = start_installation(&REGIONS)?;
+    let mut clusters = vec![add_cluster(&site, "eu")?];
+
+    let outcome = Box::pin(check_failback(&site, &mut clusters)).await;
     finish(site, clusters, outcome)
 }
 
