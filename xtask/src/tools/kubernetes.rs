@@ -18,6 +18,7 @@ use crate::step::Step;
 /// Environment variable that names a directory to use instead of the cache, or contains the word `PATH`.
 const OVERRIDE_VARIABLE: &str = "HANSE_KUBE_TOOLS";
 const KUBERNETES_PROGRAMS: [&str; 4] = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl"];
+const NODE_PROGRAMS: [&str; 2] = ["kubelet", "kube-proxy"];
 /// Binary built from `deploy/kube-tools/kube`. It acts as the Kubernetes program by whose name it is called.
 const MULTICALL_BINARY: &str = "kube-multicall";
 /// kwok's stage files, which define how simulated nodes and pods behave, as directory and file name in its module.
@@ -95,6 +96,36 @@ pub(crate) fn ensure_newest() -> Result<PathBuf> {
     install(&versions, &versions.go.kubernetes_newest)
 }
 
+/// Returns the directory with the kubelet and kube-proxy that match the control plane in `dir`. Builds them if the
+/// control plane was built from source.
+pub(super) fn ensure_node_programs(dir: &Path) -> Result<PathBuf> {
+    let candidates = [dir.join("bin"), dir.join("env/bin")];
+    if let Some(prebuilt) = candidates.into_iter().find(|bin| bin.join("kubelet").is_file()) {
+        return Ok(prebuilt);
+    }
+
+    let versions = Versions::read()?;
+    let version = &versions.go.kubernetes;
+    ensure!(
+        dir.ends_with(cache_key(&versions, version)),
+        "{} has no kubelet; add kubelet and kube-proxy to its bin/, or unset {OVERRIDE_VARIABLE}",
+        dir.display()
+    );
+
+    let parent = cache::root()?.join("tools");
+    let key = format!("kubelet-{version}-r{}", versions.go.recipe);
+    cache::ensure("kubelet", &parent, &key, &NODE_PROGRAMS, |step, out| {
+        let flags = version_flags(version)?;
+        let program = out.join(MULTICALL_BINARY);
+        step.run(&mut go::build("kube", "./node", Optimization::On, &flags, &program)?)?;
+
+        for name in NODE_PROGRAMS {
+            fs::hard_link(&program, out.join(name)).with_context(|| format!("create {name}"))?;
+        }
+        Ok(())
+    })
+}
+
 /// Returns the available version that equals `requested` or is a patch release of it.
 fn resolve<'a>(requested: &str, available: &[&'a str]) -> Result<&'a str> {
     let wanted = requested.trim_start_matches('v');
@@ -135,8 +166,12 @@ fn check_override(choice: &Path) -> Result<Option<PathBuf>> {
     Ok((!use_path).then(|| choice.to_owned()))
 }
 
+fn cache_key(versions: &Versions, version: &str) -> String {
+    format!("kubernetes-{version}-kwok-{}-r{}", versions.go.kwok, versions.go.recipe)
+}
+
 fn install(versions: &Versions, version: &str) -> Result<PathBuf> {
-    let key = format!("kubernetes-{version}-kwok-{}-r{}", versions.go.kwok, versions.go.recipe);
+    let key = cache_key(versions, version);
     let is_newest = version == versions.go.kubernetes_newest;
     let parent = cache::root()?.join(if is_newest { "tools" } else { "kube-tools" });
     cache::ensure("Kubernetes", &parent, &key, &required_files(), |step, out| {

@@ -19,12 +19,8 @@ const FILES: [&str; 3] = ["bin/kubelet", "bin/containerd", "images/kube-proxy.ta
 
 /// Installs the files for all Kubernetes versions, and points `local-node/current` in the cache at them.
 pub(crate) fn ensure() -> Result<PathBuf> {
-    let candidates = kubernetes::ensure_default()?.into_iter();
-    let mut candidates = candidates.flat_map(|dir| [dir.join("bin"), dir.join("env/bin")]);
-    let kubernetes = candidates.find(|dir| dir.join("kubelet").is_file()).context(
-        "the Kubernetes programs include no kubelet; put micromamba on PATH, or set HANSE_KUBE_TOOLS to a directory \
-         whose bin/ also has kubelet and kube-proxy",
-    )?;
+    let control_plane = kubernetes::ensure_default()?.context("HANSE_KUBE_TOOLS must name a directory")?;
+    let kubernetes = kubernetes::ensure_node_programs(&control_plane)?;
 
     let older = kubernetes::ensure_older()?.into_iter().map(|dir| dir.join("env/bin"));
     let kubernetes = std::env::join_paths([kubernetes].into_iter().chain(older))?;
