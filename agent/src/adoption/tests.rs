@@ -119,6 +119,15 @@ struct SettlingClock {
     may_end: Arc<Notify>,
 }
 
+impl SettlingClock {
+    async fn run_until_waiting(&self, reserve: impl Future<Output: std::fmt::Debug>) {
+        tokio::select! {
+            outcome = reserve => panic!("the reservation has not waited: {outcome:?}"),
+            () = self.has_begun.notified() => {}
+        }
+    }
+}
+
 impl Clock for SettlingClock {
     fn wall(&self) -> hanse_api::Timestamp {
         self.source.wall()
@@ -155,18 +164,13 @@ async fn write_in_flight_is_found_after_an_interruption(api: &ApiClient) {
     settling.clock = clock.clone();
 
     let known = BTreeSet::new();
-    let start_and_wait = async || {
-        let mut reserve = Box::pin(backend_names::reserve(&settling, "us", &known));
-        tokio::select! {
-            outcome = &mut reserve => panic!("the reservation has not waited: {outcome:?}"),
-            () = clock.has_begun.notified() => reserve,
-        }
-    };
-    drop(start_and_wait().await);
+    let reserve = || Box::pin(backend_names::reserve(&settling, "us", &known));
+    clock.run_until_waiting(reserve()).await;
     assert_eq!(reserved("wiki").await, "a-*");
 
     // No policy is installed, so the Ingress is stored like one that was admitted before the annotation.
-    let retry = start_and_wait().await;
+    let mut retry = reserve();
+    clock.run_until_waiting(&mut retry).await;
     api.create(&ingresses("wiki"), &ingress("a-late", "80")).await.unwrap();
     clock.may_end.notify_one();
     retry.await.unwrap();
