@@ -313,8 +313,19 @@ fn build_with_flags(name: &'static str, target_dir: &Path, flags: &[String]) -> 
     Ok(target_dir.join("release-lto/hanse"))
 }
 
-/// Returns the toolchain's `llvm-profdata`, which rustup installs if it is missing.
+/// Returns the program in `LLVM_PROFDATA`, or else the toolchain's `llvm-profdata`, which rustup installs if it is
+/// missing.
 fn llvm_profdata() -> Result<PathBuf> {
+    if let Some(program) = std::env::var_os("LLVM_PROFDATA") {
+        let program = PathBuf::from(program);
+        ensure!(
+            program.is_file(),
+            "LLVM_PROFDATA names {}, which is not a file; set it to the path of llvm-profdata",
+            program.display()
+        );
+        return Ok(program);
+    }
+
     let print = |what: &str| -> Result<String> {
         let output = Command::new("rustc")
             .args(["--print", what])
