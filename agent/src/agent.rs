@@ -2,6 +2,7 @@
 
 use crate::adoption::Planner;
 use crate::config::AgentConfig;
+use crate::connected_cluster::backend_names::BackendNames;
 use crate::error::AgentError;
 use crate::executor::{AppliedIntent, Executor, IntentInbox};
 use crate::external::ExternalTenants;
@@ -718,6 +719,7 @@ async fn open_host(
             .map(|access| access.limits)
             .unwrap_or_default(),
         applied_policy: tokio::sync::Mutex::default(),
+        backend_names: BackendNames::default(),
         storage_meter: tokio::sync::OnceCell::new(),
         write_pauses: crate::metrics::write_pauses(metrics_registry),
         limit_failures: crate::metrics::limit_failures(metrics_registry),

@@ -2,21 +2,20 @@
 
 use super::*;
 use crate::config::LimitsConfig;
-use crate::connected_cluster::backend_names::{self, Ownership};
+use crate::connected_cluster::backend_names::{self, BackendNames, Ownership};
 use crate::connected_cluster::host_limits::await_policy;
 use crate::connected_cluster::host_namespace::OwnerKind;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hanse_agent_testing::ApiServer;
 use hanse_api::tenants::adoption::AdoptionPlan;
 use hanse_api::tenants::helm_status::LABEL_SYNCED;
-use hanse_base::clock::{Clock, SharedClock};
+use hanse_base::clock::Clock;
+use hanse_base::clock::testing::ManualClock;
 use serde_json::Value;
-use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,11 +111,11 @@ async fn create_site(api: &ApiClient, name: &str, services: &[&str]) -> Adoption
     adoption
 }
 
-/// A clock with which the test decides when the wait for writes in flight ends.
+/// A clock that stands still, so that the test decides when the wait for writes in flight ends.
+#[derive(Default)]
 struct SettlingClock {
-    source: SharedClock,
-    has_begun: Arc<Notify>,
-    may_end: Arc<Notify>,
+    time: ManualClock,
+    has_begun: Notify,
 }
 
 impl SettlingClock {
@@ -130,49 +129,62 @@ impl SettlingClock {
 
 impl Clock for SettlingClock {
     fn wall(&self) -> hanse_api::Timestamp {
-        self.source.wall()
+        self.time.wall()
     }
 
     fn mono(&self) -> Duration {
-        self.source.mono()
+        self.time.mono()
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        if duration != backend_names::SETTLE_TIME {
-            return self.source.sleep(duration);
+        if duration == backend_names::SETTLE_TIME {
+            self.has_begun.notify_one();
         }
-        self.has_begun.notify_one();
-        self.may_end.clone().notified_owned().boxed()
+        self.time.sleep(duration)
     }
 }
 
-async fn write_in_flight_is_found_after_an_interruption(api: &ApiClient) {
-    for name in ["wiki", "wiki-a"] {
-        let adoption = create_site(api, name, &[]).await;
-        let mut claim = claim(api, name, &adoption);
-        claim.owner.cluster = "us";
-        claim.commit(&claim.check().await.unwrap().unwrap()).await.unwrap();
+fn ownership(adoption: &Adoption) -> Ownership {
+    Ownership {
+        namespace_uid: adoption.namespace_uid.clone(),
+        owner_uid: OWNER.uid.to_owned(),
     }
+}
+
+async fn adopt_site(api: &ApiClient, name: &str, cluster: &'static str) -> Ownership {
+    let adoption = create_site(api, name, &[]).await;
+    let mut claim = claim(api, name, &adoption);
+    claim.owner.cluster = cluster;
+    claim.commit(&claim.check().await.unwrap().unwrap()).await.unwrap();
+    ownership(&adoption)
+}
+
+async fn write_in_flight_is_found_after_an_interruption(api: &ApiClient) {
+    adopt_site(api, "wiki", "us").await;
+    let inner = adopt_site(api, "wiki-a", "us").await;
     let reserved = async |name| metadata(api, name).await["annotations"]["hanse.dev/reserved-backends"].take();
 
-    let clock = Arc::new(SettlingClock {
-        source: api.clock.clone(),
-        has_begun: Arc::default(),
-        may_end: Arc::default(),
-    });
+    let clock = Arc::new(SettlingClock::default());
     let mut settling = api.clone();
     settling.clock = clock.clone();
 
-    let known = BTreeSet::new();
-    let reserve = || Box::pin(backend_names::reserve(&settling, "us", &known));
-    clock.run_until_waiting(reserve()).await;
+    let interrupted = BackendNames::default();
+    let first = Box::pin(interrupted.reserve(&settling, "us", &inner));
+    clock.run_until_waiting(first).await;
     assert_eq!(reserved("wiki").await, "a-*");
 
-    // No policy is installed, so the Ingress is stored like one that was admitted before the annotation.
-    let mut retry = reserve();
+    let restarted = BackendNames::default();
+    let mut retry = Box::pin(restarted.reserve(&settling, "us", &inner));
     clock.run_until_waiting(&mut retry).await;
+
+    // The clock stands still, so these would never end if the wait delayed other namespaces.
+    let unrelated = adopt_site(api, "forum", "us").await;
+    Box::pin(restarted.reserve(&settling, "us", &unrelated)).await.unwrap();
+    Box::pin(restarted.update(&settling, "us")).await.unwrap();
+
+    // No policy is installed, so the Ingress is stored like one that was admitted before the annotation.
     api.create(&ingresses("wiki"), &ingress("a-late", "80")).await.unwrap();
-    clock.may_end.notify_one();
+    clock.time.advance(backend_names::SETTLE_TIME);
     retry.await.unwrap();
     assert_eq!(reserved("wiki-a").await, "late-80");
 }
@@ -195,14 +207,8 @@ async fn ingress_cannot_name_the_backend_of_another_namespace(api: &ApiClient) {
     for claim in [claim(api, "blog", &outer), claim(api, "blog-a-b", &inner)] {
         claim.commit(&claim.check().await.unwrap().unwrap()).await.unwrap();
     }
-    let known = Box::pin(backend_names::reserve(api, "eu", &BTreeSet::new()))
-        .await
-        .unwrap();
-    let expected = [outer, inner].map(|adoption| Ownership {
-        namespace_uid: adoption.namespace_uid,
-        owner_uid: OWNER.uid.to_owned(),
-    });
-    assert_eq!(known, expected.into());
+    let names = BackendNames::default();
+    Box::pin(names.reserve(api, "eu", &ownership(&inner))).await.unwrap();
     let config = LimitsConfig::default();
     Box::pin(await_policy(api, "eu", &config, &path("blog"))).await.unwrap();
 

@@ -19,6 +19,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
+use tokio::sync::Mutex;
 
 /// Annotation of a namespace with the backends that it must not add, as `SERVICE-PORT` or `PREFIX*`, between commas.
 const RESERVED_BACKENDS: &str = "hanse.dev/reserved-backends";
@@ -54,6 +55,13 @@ struct Listed {
     cluster: Option<String>,
     /// Its [`RESERVED_BACKENDS`].
     reserved: BTreeSet<String>,
+}
+
+impl Listed {
+    /// Returns true if it belongs to the agent of the cluster with `label`.
+    fn is_of(&self, label: &str) -> bool {
+        self.cluster.as_deref() == Some(label)
+    }
 }
 
 /// A backend that has the same name as one of another namespace.
@@ -123,44 +131,115 @@ fn inner_prefixes(outer: &Listed, inner: &[Listed]) -> BTreeSet<String> {
     inner.iter().map(entry).collect()
 }
 
-/// Annotates the namespaces of `cluster` with the backends that they must not add. Returns those that it has
-/// considered, which the next call takes as `known`. Two calls must not overlap.
-pub(crate) async fn reserve(
-    api: &ApiClient,
-    cluster: &str,
-    known: &BTreeSet<Ownership>,
-) -> Result<BTreeSet<Ownership>, ApiError> {
-    let label = cluster_label(cluster);
-    let is_own = |namespace: &&Listed| namespace.cluster.as_ref() == Some(&label);
-    let is_new = |namespace: &Listed| !known.contains(&namespace.ownership);
-    let mut namespaces = list_namespaces(api).await?;
+/// Reserves the names of backends in one cluster. Only a namespace that has a similar name ever waits.
+#[derive(Debug, Default)]
+pub(crate) struct BackendNames {
+    /// Locked while annotations are read and written, but never during a wait.
+    progress: Mutex<Progress>,
+}
 
-    // The annotation cannot tell whether to wait, because a call that was interrupted may have just written it.
-    let mut has_new_pair = false;
-    for (outer, inner) in nest(&mut namespaces).filter(|(outer, _)| is_own(outer)) {
+/// What the last complete update has found. An annotation cannot replace it, because it does not tell its age.
+#[derive(Debug, Default)]
+struct Progress {
+    /// Monotonic time at which the writes in flight have been stored, for each of the agent's namespaces.
+    settles_at: BTreeMap<Ownership, Duration>,
+    /// Monotonic time at which the update began to read Ingresses.
+    read_at: Duration,
+}
+
+impl Progress {
+    /// Returns the time at which another update must read the Ingresses, before `ownership` can be used.
+    fn due(&self, ownership: &Ownership) -> Option<Duration> {
+        let settles_at = self.settles_at.get(ownership).copied();
+        settles_at.filter(|&time| time > self.read_at)
+    }
+
+    async fn update(&mut self, api: &ApiClient, cluster: &str) -> Result<(), ApiError> {
+        let label = cluster_label(cluster);
+        let mut namespaces = list_namespaces(api).await?;
+        let nested = restrict_outer(api, &label, &mut namespaces).await?;
+
+        let read_at = api.clock.mono();
+        reserve_taken(api, &label, &mut namespaces).await?;
+
+        let mut settles_at = BTreeMap::new();
+        for namespace in namespaces.into_iter().filter(|namespace| namespace.is_of(&label)) {
+            let time = match self.settles_at.get(&namespace.ownership) {
+                Some(&time) => time,
+                None if nested.contains(&namespace.ownership) => read_at + SETTLE_TIME,
+                None => read_at,
+            };
+            settles_at.insert(namespace.ownership, time);
+        }
+
+        *self = Self { settles_at, read_at };
+        Ok(())
+    }
+}
+
+impl BackendNames {
+    /// Annotates the namespaces of `cluster` with the backends that they must not add.
+    pub(crate) async fn update(&self, api: &ApiClient, cluster: &str) -> Result<(), ApiError> {
+        self.progress.lock().await.update(api, cluster).await
+    }
+
+    /// Succeeds once the annotations separate the backends of `ownership` from those of all other namespaces.
+    pub(crate) async fn reserve(&self, api: &ApiClient, cluster: &str, ownership: &Ownership) -> Result<(), ApiError> {
+        // The time does not move, so the second attempt succeeds.
+        while let Some(due) = self.try_reserve(api, cluster, ownership).await? {
+            api.clock.sleep(due.saturating_sub(api.clock.mono())).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the monotonic time at which to try again, if writes may still be in flight.
+    async fn try_reserve(
+        &self,
+        api: &ApiClient,
+        cluster: &str,
+        ownership: &Ownership,
+    ) -> Result<Option<Duration>, ApiError> {
+        let mut progress = self.progress.lock().await;
+        let is_new = !progress.settles_at.contains_key(ownership);
+        let is_due = progress.due(ownership).is_some_and(|due| due <= api.clock.mono());
+        if is_new || is_due {
+            progress.update(api, cluster).await?;
+        }
+        Ok(progress.due(ownership))
+    }
+}
+
+/// Keeps the namespaces with `label` from using the names of inner ones. Returns those that are nested in each other.
+async fn restrict_outer(
+    api: &ApiClient,
+    label: &str,
+    namespaces: &mut [Listed],
+) -> Result<BTreeSet<Ownership>, ApiError> {
+    let mut nested = BTreeSet::new();
+    for (outer, inner) in nest(namespaces).filter(|(outer, _)| outer.is_of(label)) {
         if !outer.reserved.contains(EVERY_BACKEND) {
             annotate(api, outer, &outer.reserved | &inner_prefixes(outer, inner)).await?;
         }
 
-        let mut own_inner = inner.iter().filter(is_own);
-        has_new_pair |= own_inner.any(|inner| is_new(outer) || is_new(inner));
+        for inner in inner.iter().filter(|inner| inner.is_of(label)) {
+            nested.extend([outer.ownership.clone(), inner.ownership.clone()]);
+        }
     }
-    if has_new_pair {
-        api.clock.sleep(SETTLE_TIME).await;
-    }
+    Ok(nested)
+}
 
-    let mut considered = BTreeSet::new();
+/// Completes the annotations of the namespaces with `label`, with the names that outer ones already use.
+async fn reserve_taken(api: &ApiClient, label: &str, namespaces: &mut [Listed]) -> Result<(), ApiError> {
     // The names that outer namespaces use, by the inner one. That comes later in the order.
     let mut taken = BTreeMap::<&str, BTreeSet<String>>::new();
-    for (namespace, inner) in nest(&mut namespaces) {
-        if is_own(&namespace) {
+    for (namespace, inner) in nest(namespaces) {
+        if namespace.is_of(label) {
             let mut reserved = taken.remove(namespace.name.as_str()).unwrap_or_default();
             reserved.extend(inner_prefixes(namespace, inner));
             annotate(api, namespace, reserved).await?;
-            considered.insert(namespace.ownership.clone());
         }
 
-        let own_inner = Vec::from_iter(inner.iter().filter(is_own));
+        let own_inner = Vec::from_iter(inner.iter().filter(|inner| inner.is_of(label)));
         if own_inner.is_empty() {
             continue;
         }
@@ -180,7 +259,7 @@ pub(crate) async fn reserve(
         };
         for_each_backend(api, &namespace.name, record).await?;
     }
-    Ok(considered)
+    Ok(())
 }
 
 async fn annotate(api: &ApiClient, namespace: &Listed, mut reserved: BTreeSet<String>) -> Result<(), ApiError> {

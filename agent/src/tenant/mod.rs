@@ -22,6 +22,7 @@ pub mod secret_sync;
 pub(crate) mod settings;
 pub mod simulated_nodes;
 
+use crate::connected_cluster::backend_names::BackendNames;
 use crate::helm::Helm;
 use crate::isolation::Isolation;
 use crate::metrics::StoreServiceMetrics;
@@ -103,6 +104,8 @@ pub struct Host {
     pub(crate) limits: crate::config::LimitsConfig,
     /// The last application of their admission policy.
     pub(crate) applied_policy: tokio::sync::Mutex<AppliedPolicy>,
+    /// The names that their Ingresses can give to backends.
+    pub(crate) backend_names: BackendNames,
     /// What their namespaces store and write, once there is one.
     pub(crate) storage_meter: tokio::sync::OnceCell<Arc<crate::connected_cluster::storage_meter::StorageMeter>>,
     /// Number of times that the writes of a namespace were paused.
@@ -134,8 +137,6 @@ pub(crate) struct AppliedPolicy {
     pub(crate) expires_at: Duration,
     /// The PriorityClasses that it does not allow.
     pub(crate) reserved_classes: Vec<String>,
-    /// The namespaces for which the names of backends have been reserved.
-    pub(crate) known_namespaces: std::collections::BTreeSet<crate::connected_cluster::backend_names::Ownership>,
 }
 
 /// Number of objects in a page, and the delays after failures, for watches of the connected cluster.

@@ -14,7 +14,7 @@ mod storage;
 
 use self::storage::{StorageLimits, TOO_MANY_EVENTS};
 use crate::config::LimitsConfig;
-use crate::connected_cluster::backend_names::{self, Ownership};
+use crate::connected_cluster::backend_names::Ownership;
 use crate::connected_cluster::host_namespace::{Owner, OwnerKind};
 use crate::connected_cluster::storage_meter::{Pause, StorageMeter, WRITES_PAUSED};
 use crate::tenant::Host;
@@ -138,12 +138,7 @@ impl<'a> NamespaceLimits<'a> {
             namespace_uid: api.get_metadata(&path(desired)).await?.uid,
             owner_uid: self.owner.uid.to_owned(),
         };
-        let mut applied = self.host.applied_policy.lock().await;
-        if !applied.known_namespaces.contains(&ownership) {
-            let reserve = backend_names::reserve(&api, self.owner.cluster, &applied.known_namespaces);
-            applied.known_namespaces = Box::pin(reserve).await?;
-        }
-        drop(applied);
+        Box::pin(self.host.backend_names.reserve(&api, self.owner.cluster, &ownership)).await?;
 
         policy::probe(&api, self.owner.cluster, &path(desired)).await
     }
@@ -355,15 +350,11 @@ impl<'a> NamespaceLimits<'a> {
         applied.expires_at = self.host.clock.mono() + POLICY_TTL;
 
         // A failure may concern another namespace, so it must not stop the quotas of this one.
-        if self.config().admission_policy {
-            let reserve = backend_names::reserve(api, self.owner.cluster, &applied.known_namespaces);
-            match Box::pin(reserve).await {
-                Ok(known) => applied.known_namespaces = known,
-                Err(error) => {
-                    self.host.limit_failures.inc();
-                    tracing::warn!(%error, "failed to reserve the names of Ingress backends");
-                }
-            }
+        if self.config().admission_policy
+            && let Err(error) = Box::pin(self.host.backend_names.update(api, self.owner.cluster)).await
+        {
+            self.host.limit_failures.inc();
+            tracing::warn!(%error, "failed to reserve the names of Ingress backends");
         }
         Ok(applied.reserved_classes.clone())
     }
