@@ -154,8 +154,8 @@ impl Group {
         // Server metrics change only with the vote, role and membership. The full metrics would wake this task for
         // every entry.
         let mut changes = self.raft.server_metrics();
-        loop {
-            changes.borrow_and_update();
+        // openraft logs an error for each request after it has stopped.
+        while changes.borrow_and_update().state != ServerState::Shutdown {
             let read_state = |state: &RaftState<TypeConfig>| {
                 let members = Arc::clone(state.membership_state.effective());
                 (*state.vote_ref(), state.server_state, members)
@@ -169,10 +169,15 @@ impl Group {
             }
             self.update_leadership(vote, role, &members);
             if changes.changed().await.is_err() {
-                let state = self.raft.metrics().borrow_watched().running_state.clone();
-                return state.or_else(|fatal| self.stop_result(fatal));
+                break;
             }
         }
+
+        // The full metrics have the reason, and are published last.
+        let mut metrics = self.raft.metrics();
+        while metrics.borrow_watched().running_state.is_ok() && metrics.changed().await.is_ok() {}
+        let state = metrics.borrow_watched().running_state.clone();
+        state.or_else(|fatal| self.stop_result(fatal))
     }
 
     fn stop_result(&self, fatal: Fatal<TypeConfig>) -> Result<(), hanse_base::BoxError> {

@@ -219,6 +219,7 @@ fn store_shuts_down_without_overrunning_a_phase() {
     let status = store.wait().unwrap();
     assert!(status.success(), "{status}: {}", log_text());
     assert!(!log_text().contains("exceeded its deadline"), "{}", log_text());
+    assert!(!log_text().contains("ERROR"), "{}", log_text());
 }
 
 #[test]
