@@ -4,7 +4,15 @@ use clap::Args;
 use hanse_base::cpu_shares::EVENT_INTERVAL;
 use hanse_local::error::{Error, Result};
 use std::path::PathBuf;
+use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
+
+/// Time after which an idle thread for blocking work exits.
+///
+/// mimalloc returns a thread's free memory only when that thread allocates often, or exits. Tokio wakes its threads in
+/// turn, so with its default of 10 s, a few tasks per second keep all threads of the last burst alive, with about 5 MiB
+/// each.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(50);
 
 /// Options of a long-running process.
 #[derive(Clone, Debug, Args)]
@@ -27,6 +35,7 @@ pub(crate) fn build_async_runtime(builder: &mut Builder) -> Result<Runtime> {
     builder
         .enable_all()
         .thread_stack_size(hanse_base::cpu_shares::STACK_BYTES)
+        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
         .event_interval(EVENT_INTERVAL)
         .build()
         .map_err(|e| Error::failed(format!("cannot start the async runtime: {e}")))
