@@ -129,13 +129,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Cork<S> {
 
             let mut state = self.0.lock();
             let buffered = state.buffer.len() - state.flushed;
-            if buffered == 0 {
-                return Poll::Pending;
-            }
-            if state.policy.should_delay(buffered) {
+            if buffered > 0 && state.policy.should_delay(buffered) {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
+
+            // Even if this buffer is empty, TLS may still have bytes that did not fit into the socket.
             match state.poll_drain(context) {
                 Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
                 Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
@@ -300,6 +299,25 @@ mod tests {
             assert!(futures::FutureExt::now_or_never(drive).is_none());
         }
         assert_eq!(sent, MAX_BUFFER_BYTES);
+    }
+
+    /// Like TLS, a `BufWriter` accepts bytes while the socket is full, and sends them only when it is flushed.
+    #[tokio::test(start_paused = true)]
+    async fn end_of_a_response_reaches_a_slow_peer_while_the_connection_is_idle() {
+        let (near, mut far) = tokio::io::duplex(700);
+        let (mut stream, cork) = Cork::pair(tokio::io::BufWriter::new(near));
+        let connection = async {
+            stream.write_all(&[0; 4000]).await?;
+            std::future::pending::<io::Result<()>>().await
+        };
+
+        let mut received = [0; 4000];
+        let read = tokio::time::timeout(std::time::Duration::from_secs(1), far.read_exact(&mut received));
+        let mut connection = std::pin::pin!(connection);
+        tokio::select! {
+            driven = cork.drive(connection.as_mut()) => panic!("the connection has ended: {driven:?}"),
+            read = read => read.expect("the response has stalled").unwrap(),
+        };
     }
 
     #[tokio::test]

@@ -702,12 +702,7 @@ fn move_is_aborted_while_its_target_is_down() -> Result<()> {
     // Each fills about one page of the copy, whose progress is first reported after eight pages.
     site.write("page", "x".repeat(1_000_000))?;
     for page in 0..32 {
-        // A response of this size occasionally stalls (see docs/STATUS.md), although the object has been created.
-        let create = format!("create configmap page-{page} --from-file=page");
-        eventually("a page", || match site.kubectl(BANK, &create) {
-            Err(error) if !format!("{error:#}").contains("already exists") => Err(error),
-            _ => Ok(()),
-        })?;
+        site.kubectl(BANK, &format!("create configmap page-{page} --from-file=page"))?;
     }
 
     lose_target_in_the_copy(&site)?;
