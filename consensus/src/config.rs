@@ -29,8 +29,8 @@ pub enum FailPoint {
 
 /// Timeouts and size limits. The defaults suit round-trip times of up to 300 ms between servers.
 ///
-/// The election, append and status timeouts are minimums, which grow with the measured round trips. `election_max` must
-/// still exceed two round trips, because a leader accepts writes only during its lease. When the leader is silent,
+/// The election, heartbeat and status timeouts are minimums, which grow with the measured round trips. `election_max`
+/// must still exceed two round trips, because a leader accepts writes only during its lease. When the leader is silent,
 /// followers wait for `election_max` plus a random time between `election_min` and `election_max` before they campaign.
 /// They do not wait if they detect that its process has died.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +41,10 @@ pub struct Settings {
     pub election_min: Duration,
     /// Upper bound of the randomized election timeout. It is also the duration of the leader lease.
     pub election_max: Duration,
-    /// Time without a response after which a replication stream is reopened.
+    /// Timeout for the response to a heartbeat.
+    pub heartbeat_timeout: Duration,
+    /// Time without a response after which a replication stream is reopened. That sends its requests again, so it must
+    /// outlast the transfer of the largest request on a slow link. Pings detect a dead connection much sooner.
     pub append_timeout: Duration,
     /// Timeout for connecting to another server. The default covers one retransmission of the SYN.
     pub connect_timeout: Duration,
@@ -114,7 +117,8 @@ impl Settings {
             heartbeat: Duration::from_millis(150),
             election_min,
             election_max,
-            append_timeout: Duration::from_millis(700),
+            heartbeat_timeout: Duration::from_millis(700),
+            append_timeout: Duration::from_secs(60),
             connect_timeout: Duration::from_millis(1500),
             keepalive_timeout: Duration::from_secs(3),
             request_timeout: request_timeout(election_max),

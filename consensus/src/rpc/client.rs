@@ -306,14 +306,15 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
                 return Err(RPCError::Unreachable(Unreachable::from_string(reason)));
             }
 
-            // A follower responds only after its disk sync, which may take longer than the heartbeat timeout.
-            let limit = network.limit(option.soft_ttl().max(network.peers.settings().append_timeout));
             if network.class == TrafficClass::Control {
+                // A follower responds only after its disk sync, which may take longer than openraft allows.
+                let limit = network.limit(option.soft_ttl().max(network.peers.settings().heartbeat_timeout));
                 let reply = network.send_heartbeat(first, limit).await?;
                 let response: BoxStream<'s, _> = Box::pin(futures::stream::iter([append_result(reply)]));
                 return Ok(response);
             }
 
+            let limit = network.peers.settings().append_timeout;
             let input = futures::stream::iter([first]).chain(input);
             let mut client = network.client(network.class)?;
             let in_flight = InFlightRequests::default();
@@ -355,8 +356,8 @@ struct ReplicationStream {
 }
 
 impl ReplicationStream {
-    /// Returns the next response, or `None` if the stream has ended. Fails if a request times out, so that a connection
-    /// that drops responses cannot stall replication forever.
+    /// Returns the next response, or `None` if the stream has ended. Fails if a request times out, so that a follower
+    /// that never responds cannot stall replication forever.
     async fn next(&mut self) -> Option<Result<AppendResult<TypeConfig>, RaftRpcError>> {
         let clock = self.network.peers.clock();
         let action = RPCTypes::AppendEntries;

@@ -234,7 +234,7 @@ impl StoreConfig {
     fn settings(&self, trust: Trust) -> Settings {
         Settings {
             heartbeat: self.heartbeat,
-            append_timeout: self.election.max(Settings::default().append_timeout),
+            heartbeat_timeout: self.election.max(Settings::default().heartbeat_timeout),
             snapshot_every: self.snapshot_every,
             keep_entries: self.snapshot_every,
             watch_progress_interval: self.watch_progress_interval,

@@ -501,7 +501,7 @@ pub fn patient() -> Settings {
     Settings {
         election_min: Duration::from_secs(5),
         election_max: long,
-        append_timeout: long,
+        heartbeat_timeout: long,
         connect_timeout: long,
         keepalive_timeout: long,
         status_timeout: long,

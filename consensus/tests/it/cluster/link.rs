@@ -24,6 +24,8 @@ pub struct Link {
     pub breaks_after: Arc<AtomicU64>,
     /// Total number of bytes at which the link is cut.
     pub cuts_at: Arc<AtomicU64>,
+    /// Time that each connection takes for a byte to the target, in nanoseconds.
+    pub nanos_per_byte: Arc<AtomicU64>,
     cut: watch::Sender<bool>,
     mute: watch::Sender<bool>,
     hold: watch::Sender<bool>,
@@ -46,6 +48,7 @@ impl Link {
         let bytes = Arc::<AtomicU64>::default();
         let breaks_after = Arc::new(AtomicU64::new(u64::MAX));
         let cuts_at = Arc::new(AtomicU64::new(u64::MAX));
+        let nanos_per_byte = Arc::<AtomicU64>::default();
         let mute = watch::Sender::new(false);
         let muted = mute.subscribe();
         let (delay, delayed) = watch::channel(Duration::ZERO);
@@ -55,6 +58,7 @@ impl Link {
             breaks_after: Arc::clone(&breaks_after),
             broke_at: Arc::default(),
             cuts_at: Arc::clone(&cuts_at),
+            nanos_per_byte: Arc::clone(&nanos_per_byte),
             cut: cut.clone(),
         };
         let listening = tokio::spawn(async move {
@@ -90,6 +94,7 @@ impl Link {
             bytes,
             breaks_after,
             cuts_at,
+            nanos_per_byte,
             cut,
             mute,
             hold,
@@ -140,10 +145,19 @@ struct ByteCounter {
     breaks_after: Arc<AtomicU64>,
     broke_at: Arc<AtomicU64>,
     cuts_at: Arc<AtomicU64>,
+    nanos_per_byte: Arc<AtomicU64>,
     cut: watch::Sender<bool>,
 }
 
 impl ByteCounter {
+    /// Waits for as long as the link takes to carry `bytes`.
+    async fn pace(&self, bytes: usize) {
+        let nanos = self.nanos_per_byte.load(Ordering::SeqCst) * bytes as u64;
+        if nanos > 0 {
+            tokio::time::sleep(Duration::from_nanos(nanos)).await;
+        }
+    }
+
     /// Counts bytes. Returns `None` if the connection must be closed.
     fn count(&self, more: usize) -> Option<()> {
         let bytes = self.bytes.fetch_add(more as u64, Ordering::SeqCst) + more as u64;
@@ -190,6 +204,7 @@ async fn pump(
             to.write_all(&bytes).await.ok()?;
             if let Some(counter) = &counter {
                 counter.count(bytes.len())?;
+                counter.pace(bytes.len()).await;
             }
         }
     };

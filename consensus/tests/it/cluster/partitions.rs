@@ -74,7 +74,7 @@ async fn leader_is_elected_when_a_round_trip_takes_most_of_the_election_timeout(
     let settings = Settings {
         election_min: Duration::from_millis(1000),
         election_max: Duration::from_millis(2000),
-        append_timeout: Duration::from_secs(5),
+        heartbeat_timeout: Duration::from_secs(5),
         ..Settings::default()
     };
     let cluster = Cluster::start_linked(3, settings).await;

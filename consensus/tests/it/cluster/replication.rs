@@ -5,10 +5,11 @@ use super::harness::{
 };
 use super::writers::Writers;
 use super::{TENANTS, membership};
-use hanse_consensus::{ConsensusError, GROUPS, GroupId, MembershipChange, NodeId};
+use hanse_consensus::{ConsensusError, GROUPS, GroupId, MembershipChange, NodeId, Settings};
 use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest};
 use hanse_testkit::eventually;
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 #[tokio::test]
@@ -58,6 +59,33 @@ async fn single_server_keeps_its_data_across_a_restart() {
     for n in 0..20 {
         assert_eq!(cluster.get(1, &format!("k{n}")).await.unwrap().as_deref(), Some("v"));
     }
+}
+
+/// Regression test. Replication had the timeout of a heartbeat, so this write was sent again forever.
+#[tokio::test]
+async fn large_write_crosses_a_slow_link_once() {
+    const VALUE_BYTES: u64 = 1 << 20;
+
+    let settings = Settings {
+        heartbeat_timeout: Settings::default().heartbeat_timeout,
+        ..patient()
+    };
+    let cluster = Cluster::start_linked(2, settings).await;
+    let leader = cluster.leader(TENANTS).await;
+    let follower = leader % 2 + 1;
+    let link = &cluster.links[&(leader, follower)];
+    let before = link.bytes.load(Ordering::SeqCst);
+
+    // 2 Mbit/s, at which the value takes four seconds.
+    link.nanos_per_byte.store(4000, Ordering::SeqCst);
+    let value = "v".repeat(VALUE_BYTES as usize);
+    cluster.put(leader, "large", &value).await.unwrap();
+    // The second write queues behind any copy of the first.
+    cluster.put(leader, "small", "v").await.unwrap();
+
+    let sent = link.bytes.load(Ordering::SeqCst) - before;
+    assert!(sent < VALUE_BYTES * 3 / 2, "{sent} bytes were sent");
+    cluster.assert_consistent().await;
 }
 
 /// The keys and revisions that a watch of all keys has yielded, in order.
