@@ -181,8 +181,8 @@ async fn repair(app: &App, group: &GroupArgs, options: &RepairArgs) -> Result<()
     let management = app.management()?;
     let name = &group.name;
     if options.abort {
-        store_repair::abort(&management, name).await?;
-        return app.output.line(&format!("the repair of {name} was aborted"));
+        let outcome = store_repair::abort(&management, name).await?;
+        return app.output.line(&outcome);
     }
 
     let on = options.on.as_deref().unwrap_or_default();

@@ -41,13 +41,27 @@ pub(super) async fn request(management: &ManagementClient, name: &str, on: &str,
     send(management, name, &request).await
 }
 
-/// Withdraws a repair that has not begun, or stops the restores of one that has.
-pub(super) async fn abort(management: &ManagementClient, name: &str) -> Result<()> {
+/// Withdraws a repair that has not begun, or stops the restores of one that has. Returns a sentence that says which.
+pub(super) async fn abort(management: &ManagementClient, name: &str) -> Result<String> {
     let request = RepairRequest {
         abort: true,
         ..RepairRequest::default()
     };
-    send(management, name, &request).await
+    send(management, name, &request).await?;
+
+    let group = management.api::<StoreGroup>().require(name).await?;
+    Ok(describe_abort(name, group.status.repair.as_deref()))
+}
+
+fn describe_abort(name: &str, repair: Option<&StoreRepair>) -> String {
+    match repair {
+        Some(repair) if repair.phase == RepairPhase::Completed => format!(
+            "the repair of {name} had already taken effect, so the group continues from {}; its remaining restores \
+             were aborted, and `hanse store-group get {name}` shows what still needs one",
+            repair.plan.source
+        ),
+        _ => format!("the repair of {name} was aborted before it changed anything"),
+    }
 }
 
 async fn send(management: &ManagementClient, name: &str, request: &RepairRequest) -> Result<()> {
@@ -102,4 +116,27 @@ fn progress(name: &str, repair: Option<&StoreRepair>) -> Result<Progress<StoreRe
         return Ok(Progress::Polling(activity));
     }
     Ok(Progress::Polling(format!("{activity}: {message}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test. The message said that a repair was aborted, although its losses were final.
+    #[test]
+    fn abort_says_whether_the_repair_has_taken_effect() {
+        for (phase, expected) in [
+            (RepairPhase::Requested, "before it changed anything"),
+            (RepairPhase::Restoring, "had already taken effect"),
+        ] {
+            let mut repair = StoreRepair {
+                phase,
+                ..StoreRepair::default()
+            };
+            repair.abort().unwrap();
+
+            let message = describe_abort("eu-local", Some(&repair));
+            assert!(message.contains(expected), "{message}");
+        }
+    }
 }
