@@ -17,10 +17,12 @@ use std::sync::Arc;
 
 /// Maximum size of the metadata of an object, or of all claims that it may own, in bytes. With more, it is kept.
 const MAX_METADATA_BYTES: usize = 4 << 20;
+/// Maximum number of kept objects that are remembered.
+const MAX_KEPT: usize = 1000;
 /// Maximum number of kept objects that are named.
 const MAX_NAMED: usize = 10;
 
-/// The objects that the runs of one deployment were kept from deleting.
+/// The objects that the runs of one deployment were kept from deleting, and have not applied since.
 #[derive(Debug, Default)]
 pub(crate) struct DataGuard(Mutex<BTreeSet<String>>);
 
@@ -42,7 +44,7 @@ impl DataGuard {
                 }
             }
             let mut kept = self.0.lock();
-            if kept.len() < MAX_NAMED {
+            if kept.len() < MAX_KEPT {
                 kept.insert(object.description);
             }
         }
@@ -52,9 +54,16 @@ impl DataGuard {
         )))
     }
 
+    /// Notes that the object at `uri` is in the chart. The recovery of an interrupted run may have tried to delete it.
+    pub(super) fn record_apply(&self, uri: &Uri) {
+        if let Some(object) = data_object(uri.path()) {
+            self.0.lock().remove(&object.description);
+        }
+    }
+
     /// Returns the message for the user. It is empty if nothing was kept.
     pub(crate) fn message(&self) -> String {
-        match Vec::from_iter(self.0.lock().iter().cloned()).join(", ") {
+        match Vec::from_iter(self.0.lock().iter().take(MAX_NAMED).cloned()).join(", ") {
             none if none.is_empty() => none,
             kept => {
                 format!("no longer in the chart, but kept because they may hold data: {kept}; delete them with kubectl")

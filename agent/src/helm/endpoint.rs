@@ -69,8 +69,12 @@ impl Destination {
             let invalid = |_| Box::new(Status::new(Reason::BadRequest, "the query is not valid"));
             *request.uri_mut() = target.parse::<Uri>().map_err(invalid)?;
         }
-        if let Some(guard) = self.guard.as_ref().filter(|_| request.method() == http::Method::DELETE) {
-            guard.admit_delete(&self.target, &self.identity, request.uri()).await?;
+        if let Some(guard) = &self.guard {
+            match *request.method() {
+                http::Method::DELETE => guard.admit_delete(&self.target, &self.identity, request.uri()).await?,
+                http::Method::PATCH => guard.record_apply(request.uri()),
+                _ => {}
+            }
         }
         self.send(request.map(incoming_body)).await
     }

@@ -316,6 +316,44 @@ mod e2e_recovery {
         installation.finish()
     }
 
+    const CLAIM: &str = "
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+";
+    const ENDLESS_HOOK: &str = "
+apiVersion: batch/v1
+kind: Job
+metadata: {name: hook, annotations: {helm.sh/hook: post-install}}
+spec: {suspend: true, template: {spec: {restartPolicy: Never, containers: [{name: c, image: i}]}}}
+";
+
+    /// Regression test. The status told the user to delete the claim, because the recovery had tried to.
+    #[test]
+    fn claim_of_an_interrupted_installation_stays_part_of_its_app() -> Result<()> {
+        let mut installation = Installation::up_with_regions(&["eu"])?;
+        installation.create_project("config")?;
+        create_tenant(&installation)?;
+        installation.write("db.yaml", [CLAIM, ENDLESS_HOOK].join("---"))?;
+        installation.hanse("app create db -p config --tenant team --manifests db.yaml --no-wait")?;
+        wait_for_text("hook", || installation.kubectl(TENANT, "get jobs -o=name"))?;
+        let uid = installation.kubectl(TENANT, "get pvc data -o=jsonpath={.metadata.uid}")?;
+
+        installation.process("agent", "eu")?.kill()?;
+        installation.write("db.yaml", CLAIM)?;
+        installation.hanse("app update db -p config --manifests db.yaml --no-wait")?;
+        installation.ensure_up()?;
+
+        let status =
+            |field: &str| installation.management(&format!("get appinstance db -o=jsonpath={{.status.{field}}}"));
+        wait_for_output("Ready", || status("phase"))?;
+        let message = status("message")?;
+        ensure!(!message.contains("no longer in the chart"), "{message}");
+        ensure!(installation.kubectl(TENANT, "get pvc data -o=jsonpath={.metadata.uid}")? == uid);
+        installation.finish()
+    }
+
     #[test]
     fn job_runs_once_although_the_tenant_deletes_and_forbids_config_maps() -> Result<()> {
         let mut installation = Installation::up_with_regions(&["eu"])?;
