@@ -390,12 +390,16 @@ pub(crate) fn event(before: &VciStatus, now: &VciStatus) -> Option<Notice> {
     let old = before.conditions.find(CONFIGURATION_APPLIED);
     let new = now.conditions.find(CONFIGURATION_APPLIED)?;
     // The first start is not an upgrade.
-    if old.map_or(APPLIED, |old| old.reason.as_str()) == new.reason {
+    let old_reason = old.map_or(APPLIED, |old| old.reason.as_str());
+    if old_reason == new.reason {
         return None;
     }
+
     match new.reason.as_str() {
         PENDING => None,
-        APPLIED => Some(Notice::normal("Upgraded", &new.message)),
+        APPLIED if matches!(old_reason, UPGRADING | PENDING) => Some(Notice::normal("Upgraded", &new.message)),
+        // A failure has ended, or its request was taken back.
+        APPLIED => Some(Notice::normal(APPLIED, &new.message)),
         UPGRADING => Some(Notice::normal(UPGRADING, &new.message)),
         reason => Some(Notice::warning(reason, &new.message)),
     }
@@ -609,6 +613,8 @@ mod tests {
             (APPLIED, UPGRADING, Some(("Normal", UPGRADING))),
             (UPGRADING, UPGRADING, None),
             (UPGRADING, APPLIED, Some(("Normal", "Upgraded"))),
+            (COMPONENT_FAILED, APPLIED, Some(("Normal", APPLIED))),
+            ("RolledBack", APPLIED, Some(("Normal", APPLIED))),
             (UPGRADING, "RolledBack", Some(("Warning", "RolledBack"))),
         ] {
             let event = event(&status(before), &status(now));
