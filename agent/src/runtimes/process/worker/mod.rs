@@ -785,7 +785,7 @@ impl Worker {
         tracing::warn!(
             tenant = self.tenant,
             component = component.name(),
-            message,
+            error = message,
             "a process exited and will be restarted"
         );
         if component.is_configurable_client() && self.health().serving {
