@@ -1,12 +1,13 @@
 //! Coalesces the writes of an HTTP/2 connection, like `TCP_CORK`.
 //!
 //! hyper flushes after every frame, so each watch event would cost a TLS record and a system call. This module buffers
-//! frames until the connection has nothing more to write, and then sends them together.
+//! frames until the connection has nothing more to write, and then sends them together. It also bounds the bytes that
+//! a connection reads and writes before other tasks get their turn.
 
 use futures::future::poll_fn;
 use parking_lot::Mutex;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -17,6 +18,8 @@ const MAX_BUFFER_BYTES: usize = 64 * 1024;
 const FLUSH_THRESHOLD_BYTES: usize = 16 * 1024;
 /// Bytes written before yielding to other tasks, so that a large list cannot monopolize a worker thread.
 const YIELD_AFTER_BYTES: usize = 256 * 1024;
+/// Bytes read before yielding to other tasks. hyper handles frames such as PING for as long as they keep arriving.
+const YIELD_AFTER_READ_BYTES: usize = 64 * 1024;
 /// Number of writes after which a connection that did not benefit from delaying tries it again. It is rare enough not
 /// to affect the 99th latency percentile.
 const RETRY_DELAY_AFTER_WRITES: u32 = 256;
@@ -69,10 +72,17 @@ struct State<S> {
     flushed: usize,
     /// Number of bytes written since the task last yielded.
     written_since_yield: usize,
+    /// Number of bytes read since then.
+    read_since_yield: usize,
     policy: FlushPolicy,
 }
 
 impl<S: AsyncWrite + Unpin> State<S> {
+    fn begin_turn(&mut self) {
+        self.written_since_yield = 0;
+        self.read_since_yield = 0;
+    }
+
     fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.flushed < self.buffer.len() {
             let written = ready!(Pin::new(&mut self.io).poll_write(context, &self.buffer[self.flushed..]))?;
@@ -104,6 +114,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Cork<S> {
             buffer: Vec::new(),
             flushed: 0,
             written_since_yield: 0,
+            read_since_yield: 0,
             policy: FlushPolicy::default(),
         };
         let state = Arc::new(Mutex::new(state));
@@ -122,7 +133,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Cork<S> {
         E: std::fmt::Display,
     {
         poll_fn(|context| {
-            self.0.lock().written_since_yield = 0;
+            self.0.lock().begin_turn();
             if let Poll::Ready(result) = connection.as_mut().poll(context) {
                 return Poll::Ready(result.map_err(|error| io::Error::other(error.to_string())));
             }
@@ -147,10 +158,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Cork<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for Cork<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
+        if state.read_since_yield >= YIELD_AFTER_READ_BYTES {
+            // Unlike a task that wakes itself, one that yields lets tokio look at the other sockets first.
+            return pin!(tokio::task::yield_now()).poll(context).map(Ok);
+        }
+
         let before = buffer.filled().len();
-        let read = Pin::new(&mut state.io).poll_read(context, buffer);
-        state.policy.peer_waiting |= buffer.filled().len() > before;
-        read
+        let outcome = Pin::new(&mut state.io).poll_read(context, buffer);
+        let read = buffer.filled().len() - before;
+        state.read_since_yield += read;
+        state.policy.peer_waiting |= read > 0;
+        outcome
     }
 }
 
@@ -276,7 +294,7 @@ mod tests {
             stream.write_all(b"end").await?;
             stream.shutdown().await
         };
-        cork.drive(std::pin::pin!(connection)).await.unwrap();
+        cork.drive(pin!(connection)).await.unwrap();
         assert_eq!(cork.0.lock().io.writes, [b"abc".to_vec(), b"end".to_vec()]);
     }
 
@@ -294,11 +312,32 @@ mod tests {
                 }
                 Ok::<(), io::Error>(())
             };
-            let mut connection = std::pin::pin!(connection);
+            let mut connection = pin!(connection);
             let drive = cork.drive(connection.as_mut());
             assert!(futures::FutureExt::now_or_never(drive).is_none());
         }
         assert_eq!(sent, MAX_BUFFER_BYTES);
+    }
+
+    /// Regression test. A few connections that sent only PINGs delayed all other requests by seconds.
+    #[tokio::test]
+    async fn peer_that_never_stops_sending_gets_a_bounded_turn() {
+        let sent = vec![0; 16 * YIELD_AFTER_READ_BYTES];
+        let (mut stream, cork) = Cork::pair(tokio::io::join(sent.as_slice(), tokio::io::sink()));
+        let received = std::cell::Cell::new(0);
+        let mut connection = pin!(async {
+            while let read @ 1.. = stream.read(&mut [0; 1024]).await? {
+                received.set(received.get() + read);
+            }
+            Ok::<(), io::Error>(())
+        });
+
+        let mut drive = pin!(cork.drive(connection.as_mut()));
+        assert!(futures::poll!(drive.as_mut()).is_pending());
+        assert_eq!(received.get(), YIELD_AFTER_READ_BYTES);
+
+        drive.await.unwrap();
+        assert_eq!(received.get(), sent.len());
     }
 
     /// Like TLS, a `BufWriter` accepts bytes while the socket is full, and sends them only when it is flushed.
@@ -313,7 +352,7 @@ mod tests {
 
         let mut received = [0; 4000];
         let read = tokio::time::timeout(std::time::Duration::from_secs(1), far.read_exact(&mut received));
-        let mut connection = std::pin::pin!(connection);
+        let mut connection = pin!(connection);
         tokio::select! {
             driven = cork.drive(connection.as_mut()) => panic!("the connection has ended: {driven:?}"),
             read = read => read.expect("the response has stalled").unwrap(),
@@ -335,7 +374,7 @@ mod tests {
             stream.shutdown().await
         };
         let mut received = Vec::new();
-        let mut connection = std::pin::pin!(connection);
+        let mut connection = pin!(connection);
         let (driven, read) = tokio::join!(cork.drive(connection.as_mut()), far.read_to_end(&mut received));
         driven.unwrap();
         read.unwrap();
