@@ -123,8 +123,25 @@ impl GroupBackups {
 pub(crate) struct Remaining {
     /// Those that may still be restored from a backup.
     pub(crate) pending: usize,
+    /// Those of the pending ones that wait for the end of a migration.
+    pub(crate) migrating: usize,
     /// Those that the backups lack, or that cannot be restored from them.
     pub(crate) missing: usize,
+}
+
+impl Remaining {
+    /// Describes the pending tenant clusters, and what they wait for.
+    pub(crate) fn describe_pending(&self) -> String {
+        let left = format!("{} tenant cluster(s) left to restore", self.pending);
+        if self.migrating == 0 {
+            return left;
+        }
+        format!(
+            "{left}; {} must first end a move, which needs its other store group. If `hanse store-group list` shows \
+             that one as lost too, repair it or replace its region meanwhile",
+            self.migrating
+        )
+    }
 }
 
 /// The backup from which a tenant is restored.
@@ -216,8 +233,8 @@ impl Refill {
         let waiting = closed::tenants(&backups.importer.objects, &key_spaces).await?;
         if waiting.is_empty() || backup.is_empty() {
             return Ok(Remaining {
-                pending: 0,
                 missing: waiting.len(),
+                ..Remaining::default()
             });
         }
 
@@ -239,7 +256,10 @@ impl Refill {
             let is_migrating = migrating.contains(&tenant.metadata.uid);
             let is_busy = is_migrating || tenant.status.restore.as_deref().is_some_and(brings_data);
             match self.sources.get(&tenant.metadata.uid) {
-                Some(_) if is_busy => remaining.pending += 1,
+                Some(_) if is_busy => {
+                    remaining.pending += 1;
+                    remaining.migrating += usize::from(is_migrating);
+                }
                 Some(source) if source.attempts < MAX_ATTEMPTS => {
                     remaining.pending += 1;
                     batch.push((tenant, source.backup.clone()));
@@ -276,6 +296,19 @@ fn brings_data(restore: &RestoreStatus) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn wait_for_a_move_names_its_remedy() {
+        for migrating in [0, 1] {
+            let remaining = Remaining {
+                pending: 2,
+                migrating,
+                missing: 0,
+            };
+            let message = remaining.describe_pending();
+            assert_eq!(message.contains("replace its region"), migrating > 0, "{message}");
+        }
+    }
 
     #[test]
     fn uncommitted_restore_of_a_snapshot_is_not_waited_for() {

@@ -256,7 +256,7 @@ impl Repairs {
     async fn restore(&self, group: &StoreGroup, repair: &StoreRepair, refill: &mut Refill) -> Result<(), BoxError> {
         let left = refill.step(&self.offers.backups, group, &repair.plan.backup).await?;
         if left.pending > 0 {
-            let message = format!("{} tenant cluster(s) left to restore", left.pending);
+            let message = left.describe_pending();
             return Ok(self.report(group, repair, RepairPhase::Restoring, &message).await?);
         }
 
