@@ -45,8 +45,8 @@ pub enum EnrolError {
     },
     /// The token was already used with another key.
     #[error(
-        "the enrolment token of cluster {cluster:?} was used by another key; create a new one, and investigate who \
-         used it"
+        "the enrolment token of cluster {cluster:?} was used by another key; create a new one, and unless an earlier \
+         enrolment of your agent has used it, investigate who has"
     )]
     Used {
         /// Cluster of the token.
