@@ -60,6 +60,8 @@ enum Suite {
     Chaos,
     /// Each checker of the chaos runs catches a bug that is planted in the real processes. Needs root
     Checkers,
+    /// Each check of the simulation catches a planted bug
+    Planted,
     /// The commands of the installation guides, with the artifacts of a release build. Needs root
     Install,
     /// Losses of agents, partitions, stale reads, region drains and drills
@@ -105,7 +107,10 @@ impl Suite {
 
     /// Returns true if the suite needs the switches of a debug build, or runs no binary.
     fn ignores_prebuilt(self) -> bool {
-        matches!(self, Self::Chaos | Self::Checkers | Self::Servers | Self::Fuzz)
+        matches!(
+            self,
+            Self::Chaos | Self::Checkers | Self::Planted | Self::Servers | Self::Fuzz
+        )
     }
 
     /// Describes the binary under test, for the record.
