@@ -120,6 +120,8 @@ impl Executor {
     pub async fn run(mut self) -> Result<(), AgentError> {
         let shutdown = self.host.supervisor.shutdown_token();
         tokio::select! {
+            // The workers exit at the shutdown too, and `follow` would replace them.
+            biased;
             () = shutdown.cancelled() => Ok(()),
             result = self.follow() => result,
         }
