@@ -385,7 +385,12 @@ fn no_withdrawn_releases() -> Result<()> {
 
 async fn finished_snapshots() -> Result<()> {
     for snapshot in OPERATOR.list(&format!("{HANSE}/virtualclustersnapshots")).await? {
-        let is_finished = matches!(text(&snapshot, "/status/phase"), "Completed" | "Failed");
+        let is_finished = match text(&snapshot, "/status/phase") {
+            "Completed" | "Failed" => true,
+            // Nothing damages a file here, but the operator deletes old keys that a snapshot may need.
+            "Unreadable" => text(&snapshot, "/status/message").contains("has deleted an encryption key"),
+            _ => false,
+        };
         ensure!(
             is_finished,
             "{} has {}",
