@@ -444,6 +444,7 @@ mod tests {
         let factory = NetworkFactory::new(peers, GroupId::MANAGEMENT, log, SnapshotContext::new(1, Arc::default()));
         let mut network = factory.network(2, &member, TrafficClass::Bulk);
         let option = || RPCOption::new(Duration::from_secs(5));
+
         let idle = futures::stream::empty();
         let mut responses = network.stream_append(idle, option()).await.unwrap();
         assert!(
@@ -451,6 +452,7 @@ mod tests {
             "no response is expected without a request"
         );
         drop(responses);
+
         let request = AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),
             prev_log_id: None,

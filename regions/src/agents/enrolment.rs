@@ -387,6 +387,7 @@ mod tests {
             enrol(&objects, &ca, &token, csr, START).await.unwrap();
             assert_eq!(read_agent_key().await.2.spec.key_sha256, csr_key_sha256(csr).unwrap());
         }
+
         let before = issue(&objects, &rng, "eu", HOUR, START).await.unwrap();
         let (key, expected, existing) = read_agent_key().await;
         let put = Op::put(
@@ -396,12 +397,14 @@ mod tests {
         )
         .unwrap();
         objects.commit(vec![put]).await.unwrap();
+
         let (_, c) = generate_csr("c").unwrap();
         let stale = enrol(&objects, &ca, &before, &c, START).await;
         assert!(matches!(stale, Err(EnrolError::TokenRevoked { .. })), "{stale:?}");
         let token = issue(&objects, &rng, "eu", HOUR, START).await.unwrap();
         let rejected = enrol(&objects, &ca, &token, &b, START).await;
         assert!(matches!(rejected, Err(EnrolError::KeyRevoked { .. })), "{rejected:?}");
+
         // The token is still valid for another key. A key that was only replaced, not revoked, may enrol again.
         enrol(&objects, &ca, &token, &a, START).await.unwrap();
         assert!(!read_agent_key().await.2.spec.is_revoked());
