@@ -108,7 +108,7 @@ test('an external tenant cluster offers only the actions that apply to it', asyn
   await page.goto(`/ui/tenants/${name}/${name}`);
   await expect(page.locator('header').getByText('External', { exact: true })).toBeVisible();
   const tabs = page.getByRole('navigation', { name: 'Tabs' }).getByRole('link');
-  await expect(tabs).toHaveText(['Overview', 'Workloads', 'Configuration', 'Sharing']);
+  await expect(tabs).toHaveText(['Overview', 'Workloads', 'Load', 'Configuration', 'Sharing']);
   await expect(button(page, 'Sleep')).toHaveCount(0);
   await button(page, 'More actions').click();
   await expect(page.getByRole('menuitem')).toHaveText(['Download manifest', 'Delete']);
