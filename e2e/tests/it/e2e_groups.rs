@@ -334,7 +334,8 @@ fn group_moves_to_its_learner_when_its_region_is_lost() -> Result<()> {
 /// loss returns the latest revision of bank.
 async fn check_repair(site: &Installation, source: &str, loss: impl FnOnce() -> Result<i64>) -> Result<()> {
     site.create_tenant("shop", "us")?;
-    let client = site.client(SHOP).await?;
+    // The load balancer could choose the gateway of a server that the loss kills.
+    let client = site.client(&format!("{SHOP}_us")).await?;
     let mut writes = tenant_writes(&client, "w");
     writes.wait_for_acks(ACKS).await?;
 
