@@ -3,13 +3,14 @@
 use crate::access::quotas::{create, pod, wait_for_usage};
 use crate::e2e_recovery::restore_intents::{lose_and_restore, wait_for_restored_data, write};
 use crate::storage::snapshots::LEAP_DAY;
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use hanse_base::fault_injection::DISK_DELAY_VARIABLE;
 use hanse_chaos_tests::Informer;
 use hanse_chaos_tests::joining_server::{JoiningServer, wait_for_voters};
 use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
 use hanse_e2e::{Installation, ensure_fails, wait_for_output, wait_for_text};
+use hanse_testkit::Run as _;
 use hanse_testkit::blocking::eventually;
 use serde_json::{Value, json};
 use std::fs;
@@ -675,10 +676,10 @@ fn lose_target_in_the_copy(site: &Installation) -> Result<()> {
     step(site, "kill us")?;
     let delay_millis = site.scratch_path("disk-delay");
     fs::write(&delay_millis, "0")?;
-    site.run(&format!(
-        "{DISK_DELAY_VARIABLE}={} hanse start us",
-        delay_millis.display()
-    ))?;
+    // Only a debug build can slow its disk down.
+    let mut start = site.command(std::env::var("HANSE_DEBUG_BIN").context("read HANSE_DEBUG_BIN")?);
+    start.env(DISK_DELAY_VARIABLE, &delay_millis);
+    start.args(["start", "us"]).run()?;
     site.wait_for("hanse store-group list | grep 'us-local .*Ready'")?;
     fs::write(&delay_millis, "500")?;
 

@@ -12,7 +12,7 @@ use crate::record::{self, Record, Summary};
 use crate::stages::{self, Stage};
 use crate::tools::{self, packages};
 use crate::web_runner::Set;
-use crate::{build, chaos, test, web};
+use crate::{build, cargo, chaos, test, web};
 
 mod conformance;
 mod etcd;
@@ -211,7 +211,12 @@ fn run_suite(suite: Suite, options: &Options, summary: &mut Summary) -> Result<(
         Suite::Monitoring => drop(tools::programs::otelcol()?),
         Suite::Integrations => tools::integrations::ensure()?,
         Suite::Clouds => tools::integrations::ensure_clouds()?,
-        Suite::Soak | Suite::Groups => drop(tools::programs::informer()?),
+        Suite::Soak => drop(tools::programs::informer()?),
+        Suite::Groups => {
+            tools::programs::informer()?;
+            // Cargo builds this file with the tests.
+            tests.env("HANSE_DEBUG_BIN", cargo::target_dir()?.join("debug/hanse"));
+        }
         Suite::Upgrade => {
             tools::programs::informer()?;
             upgrade::prepare(&mut tests)?;
@@ -265,7 +270,7 @@ fn prepare_install(tests: &mut Command) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{cargo, step};
+    use crate::step;
 
     /// Nothing would run the tests of such a module.
     #[test]
