@@ -2,6 +2,8 @@
 
 use crate::e2e_groups::{create_bank, step};
 use anyhow::{Context as _, Result, ensure};
+use hanse_api::Timestamp;
+use hanse_base::clock::{Clock as _, SystemClock};
 use hanse_e2e::{Installation, ensure_fails, wait_for_text};
 use hanse_testkit::blocking::eventually;
 use serde_json::{Value, json};
@@ -40,6 +42,10 @@ fn rotation_disturbs_no_tenant_and_the_old_key_is_deleted_once_nothing_needs_it(
     ensure!(old["retirement"]["dependents"][0]["kind"] == "Backup", "{old}");
     ensure!(site.hanse("server keyring get")?.contains("Snapshot default/before"));
 
+    // Times are stored in whole seconds, so a snapshot from the second of the retirement counts as an earlier one.
+    let retired_at: Timestamp = serde_json::from_value(old["retirement"]["time"].clone())?;
+    let clock = SystemClock::new();
+    eventually("the next second", || clock.wall().floor_to_second() > retired_at)?;
     step(&site, "snapshot create bank after")?;
 
     // New settings make the leaders read the storage, and replace the backups that are gone.
