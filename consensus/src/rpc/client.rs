@@ -439,6 +439,7 @@ mod tests {
             settings,
             version: empty(),
         };
+
         let peers = Peers::new(&config, tls, SystemClock::shared());
         let log = Arc::new(LogWatermark::open(None).unwrap());
         let factory = NetworkFactory::new(peers, GroupId::MANAGEMENT, log, SnapshotContext::new(1, Arc::default()));
