@@ -36,8 +36,10 @@ print_state() {
   true
 }
 
-# Adds a validation to the pool `gpu`, and a pool for DRA.
+# Raises the default quota as the guide says. Adds a validation to the pool `gpu`, and a pool for DRA.
 extend_template() {
+  hanse quota set --project default nodeclaims.gpus=32
+
   local pool='{name: dra, nodeTypeSelector: [{property: hanse.dev/gpu-model, value: dra}],'
   pool+=' taints: [{key: dra, effect: NoSchedule}], disruption: {consolidateAfter: 10s}}'
   management apply -f - <<'EOF'
