@@ -267,7 +267,10 @@ fn regional_quorum(name: &str, voters: &[String], facts: &InstallationFacts) -> 
         "Start its voters. If they or their data are lost for good, run {}.",
         replace_commands([region_of(&facts.group_regions, name)])
     );
-    if running == total && up < total {
+    if up == total && is_stopped {
+        message = format!("its voters run, but have no leader{state}");
+        remedy = "Wait for their election. If this lasts, check that they reach each other in both directions.".into();
+    } else if running == total && up < total {
         message = format!("its voters run, but only {up} of {total} have a copy of it{state}");
         remedy = if is_stopped {
             format!("If this lasts, run `{}`.", repair_command(name))

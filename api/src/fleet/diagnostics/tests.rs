@@ -226,6 +226,19 @@ fn voter_that_runs_without_a_copy_need_not_be_started() {
 }
 
 #[test]
+fn region_whose_voters_are_electing_a_leader_is_not_to_be_replaced() {
+    let mut facts = healthy();
+    facts["regionalGroups"] = json!({"local": ["a"]});
+    facts["servers"][0]["groups"]["local"]["leader"] = json!(false);
+
+    let findings = evaluate(&serde_json::from_value(facts).unwrap(), Timestamp::from_millis(1));
+    let found = findings.iter().find(|finding| finding.subject == "store group local");
+    let found = found.unwrap();
+    assert_eq!(found.status, Severity::Failed);
+    assert!(found.remedy.starts_with("Wait for their election."), "{found:?}");
+}
+
+#[test]
 fn revoked_agent_is_to_be_removed_and_not_started() {
     let facts = json!({"agents": [{"cluster": "us-1", "region": "us", "revoked": true}]});
 
