@@ -126,6 +126,22 @@ impl Machine {
     }
 }
 
+/// Returns a warning if the external URL is not the address of the restored server, which has `config`.
+///
+/// The URL may be that of a load balancer or of a lost server. It is kept, because identity providers and clouds trust
+/// it, and another machine may take that server's address.
+pub(super) fn external_url_warning(config: &ServerConfig, dir: &ServerDir) -> Option<String> {
+    let url = &config.gateway.external_url;
+    (url != own_gateway(config)).then(|| {
+        format!(
+            "single sign-on, Argo CD and workload identity still use {url}, which is not this server's address. Make \
+             it lead to a running server, or change gateway.external_url in {} and restart this server before others \
+             join",
+            dir.config().display()
+        )
+    })
+}
+
 /// Moves the listeners that have the IP address of the Raft port to `ip`. Those on other addresses stay there.
 fn move_listeners(config: &mut ServerConfig, ip: IpAddr) {
     let old = config.raft.listen.ip();
@@ -188,10 +204,22 @@ mod tests {
             let config = machine.configure(lost, &identity, &dir).unwrap();
 
             assert_eq!((own_gateway(&config), &*config.gateway.external_url), (url, url));
+            assert_eq!(external_url_warning(&config, &dir), None);
             assert_eq!(config.gateway.listen.to_string(), listen);
             assert_eq!((config.id, &*config.region, config.members.len()), (7, region, 1));
             assert_eq!(config.metrics.unwrap().listen, SERVER_METRICS);
             assert!(!config.gateway.password_logins && config.tls.kms_socket.is_none());
         }
+    }
+
+    #[test]
+    fn external_url_of_another_server_is_kept_with_a_warning() {
+        let mut config = server_config(LOST);
+        config.gateway.external_url = "https://us".to_owned();
+
+        let dir = ServerDir::new(Path::new("/new")).unwrap();
+        let warning = external_url_warning(&config, &dir).unwrap();
+        assert!(warning.contains("still use https://us,"), "{warning}");
+        assert!(warning.contains("/new/server.toml"), "{warning}");
     }
 }

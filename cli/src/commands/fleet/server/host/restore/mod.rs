@@ -228,7 +228,7 @@ async fn create_server(app: &App, args: &RestoreArgs, dir: &ServerDir, kit_file:
         .map_err(server_error)?;
     let config = machine.configure(inherited, &plan.identity, dir)?;
     let applied = workspace.apply(&kit, loaded, &plan, &config, &app.clock, &app.rng);
-    let warnings = Box::pin(applied).await.map_err(server_error)?;
+    let mut warnings = Box::pin(applied).await.map_err(server_error)?;
 
     keyring_file.install(&kit.keyring).map_err(server_error)?;
     for (path, content) in &named_files {
@@ -239,6 +239,7 @@ async fn create_server(app: &App, args: &RestoreArgs, dir: &ServerDir, kit_file:
     let origin = format!("{}\n{backup}\n", sha256_hex(kit_file));
     files::write(&dir.path().join(ORIGIN_FILE), origin.as_bytes(), files::PUBLIC)?;
     let cert = write_identity(app, dir, &kit, &machine, &plan.identity, &config)?;
+    warnings.extend(machine::external_url_warning(&config, dir));
     complete(app, dir, config, &cert)?;
     workspace.commit().map_err(server_error)?;
     step.done("the lost servers are locked out");
