@@ -97,7 +97,9 @@ fn read_seal_key(path: &Path) -> Result<Key, ServerError> {
 fn read_first_keys(tls: &TlsConfig) -> Result<Keyring, ServerError> {
     if matches!(tls.seal_key.try_exists(), Ok(false)) {
         let reason = format!(
-            "is missing, and so is {}: restore that file, or save the output of `hanse server keyring export` here",
+            "is missing, and so is {}. If the server's directory was moved, or its disk is mounted elsewhere, put it \
+             at its original path. Otherwise restore that file, or save the output of `hanse server keyring export` \
+             here",
             tls.seal_key.display()
         );
         return Err(files::file_error("the keyring", &tls.keyring_path(), reason));
