@@ -138,8 +138,9 @@ pub enum ConsensusError {
     /// This server has no data, but the cluster knows that it once had some.
     #[error(
         "Raft group {group}: this server (id {id}) has no data, but the running cluster lists it as a member that \
-         already held data. A server that lost its data must rejoin under a new id: remove id {id} from the cluster \
-         and give this server an id that was never used"
+         already held data. A server that lost its data must rejoin under a new id: remove it from the cluster, \
+         and add it as a new server. In an installation of Hanse, run `hanse region replace REGION`, delete this \
+         server's directory, and run `hanse server join`"
     )]
     DataGone {
         /// The affected group.
