@@ -18,6 +18,8 @@ const MAX_FILE_BYTES: u64 = 512 << 20;
 const MAX_CHECKSUM_BYTES: usize = 64 << 10;
 /// Maximum number of redirects of one request.
 const MAX_REDIRECTS: usize = 5;
+/// Maximum length of the cause in the error of a transfer.
+const MAX_CAUSE_CHARS: usize = 80;
 /// Maximum time to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time without any data.
@@ -36,7 +38,7 @@ pub struct DownloadError {
 
 #[derive(Debug, thiserror::Error)]
 enum Problem {
-    #[error("{0:.80}; check the network, or set spec.mirror of the KubernetesVersion")]
+    #[error("{0}; check the network, or set spec.mirror of the KubernetesVersion")]
     Transfer(String),
     #[error("{1} for {0}; check the name and spec.mirror of the KubernetesVersion")]
     Status(String, StatusCode),
@@ -119,7 +121,16 @@ pub async fn download(
 }
 
 fn transfer(error: impl std::fmt::Display) -> Problem {
-    Problem::Transfer(error.to_string())
+    // The root cause comes last, so the outer errors are the ones to drop.
+    let text = error.to_string();
+    let mut causes = text.as_str();
+    while causes.len() > MAX_CAUSE_CHARS
+        && let Some((_, inner)) = causes.split_once(": ")
+    {
+        causes = inner;
+    }
+
+    Problem::Transfer(causes.chars().take(MAX_CAUSE_CHARS).collect())
 }
 
 fn file_name(path: &str) -> &str {
@@ -241,6 +252,16 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn long_error_keeps_its_root_cause() {
+        let outer = "x".repeat(70);
+        let problem = transfer(format!("{outer}: tcp connect error: Connection refused")).to_string();
+        assert!(
+            problem.starts_with("tcp connect error: Connection refused; "),
+            "{problem}"
+        );
     }
 
     #[tokio::test]
