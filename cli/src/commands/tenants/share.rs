@@ -1,4 +1,4 @@
-//! `hanse share`: gives other members of the project a role in a tenant cluster.
+//! `hanse share`: gives other users a role in a tenant cluster.
 
 use crate::app::App;
 use crate::client::Api;
@@ -22,7 +22,7 @@ pub(crate) struct ShareArgs {
     name: String,
     #[command(flatten)]
     project: ProjectArgs,
-    /// User to share it with, who must be a member of the project (repeatable)
+    /// User to share it with (repeatable)
     #[arg(long, value_name = "NAME")]
     user: Vec<String>,
     /// Team to share it with (repeatable)

@@ -57,7 +57,7 @@ pub(crate) enum TenantVerb {
     Get(list::GetArgs),
     /// Add a kubeconfig context for a tenant cluster, and switch to it
     Connect(connect::ConnectArgs),
-    /// Switch back to the context that was current before `connect`
+    /// Switch back to the last context that Hanse did not create
     Disconnect(KubeconfigArgs),
     /// Change the template, parameters or settings of a tenant cluster
     Update(Box<update::UpdateArgs>),

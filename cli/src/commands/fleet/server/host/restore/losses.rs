@@ -63,7 +63,7 @@ pub(super) fn describe(plan: &RestorePlan, lost: &ServerConfig, machine: &Machin
 fn group_loss(group: &RegionalGroup) -> String {
     let RegionalGroup { name, region, .. } = group;
     let since = |backup: String| {
-        format!("the writes to store group {name} since {backup}; it is restored once region {region} has a server")
+        format!("the writes to store group {name} since {backup}; a server of region {region} then restores it")
     };
     let loss = match (&group.storage, group.backups.newest_intact) {
         (Some(url), _) => return since(format!("its newest readable backup in {url}")),
