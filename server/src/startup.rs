@@ -670,6 +670,7 @@ impl<'a> Startup<'a> {
         let scheduled = ScheduledBackups {
             source: Arc::clone(&backups),
             storages: storage.storages.clone(),
+            keyring: self.secrets.keyring.clone(),
             node: self.node.clone(),
             objects,
             clock: Arc::clone(self.clock),

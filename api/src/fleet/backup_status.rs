@@ -120,7 +120,7 @@ impl fmt::Display for BackupLocation {
     }
 }
 
-/// Where and when backups are taken.
+/// Where and when backups are taken, and which of them can be read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BackupSettings {
@@ -132,6 +132,8 @@ pub struct BackupSettings {
     pub timezone: String,
     /// Number of days that the backups cover.
     pub retention_days: u32,
+    /// ID of the oldest encryption key in the keyring. Its deletion can make stored backups unreadable.
+    pub oldest_key: String,
 }
 
 /// The outcome of scheduled backups.

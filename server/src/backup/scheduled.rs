@@ -7,6 +7,7 @@
 use super::closed;
 use super::online::LiveBackups;
 use super::residency::{Bindings, GroupTenants};
+use crate::keys::keyring::{SharedKeyring, key_name};
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::backup_schedule::{BACKUP_SCHEDULE_NAME, BackupSchedule, BackupScheduleSpec};
 use hanse_api::fleet::backup_status::{
@@ -148,6 +149,7 @@ fn settings(spec: &BackupScheduleSpec, url: &str) -> BackupSettings {
         schedule: spec.schedule.clone(),
         timezone: spec.timezone.clone(),
         retention_days: spec.retention_days,
+        oldest_key: String::new(),
     }
 }
 
@@ -186,6 +188,7 @@ struct StartedFile {
 pub(crate) struct ScheduledBackups {
     pub(crate) source: Arc<LiveBackups>,
     pub(crate) storages: Storages,
+    pub(crate) keyring: SharedKeyring,
     pub(crate) node: Node,
     pub(crate) objects: Objects,
     pub(crate) clock: SharedClock,
@@ -263,7 +266,10 @@ impl ScheduledBackups {
         let mut state = series.state(stored.as_ref(), schedule);
 
         let storage = self.storage_of(series);
-        let settings = settings(&schedule.spec, storage.as_ref().map_or("", Storage::url));
+        let settings = BackupSettings {
+            oldest_key: key_name(&self.keyring.current().oldest_key_id()),
+            ..settings(&schedule.spec, storage.as_ref().map_or("", Storage::url))
+        };
         let has_changed = match &storage {
             Ok(storage) if locates && storage.url() == BUILT_IN => {
                 let status = &state.status;

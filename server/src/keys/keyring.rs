@@ -192,6 +192,11 @@ impl Keyring {
         key_id(self.next_key.as_ref().unwrap_or(&self.active_key))
     }
 
+    /// Returns the ID of the key that is deleted next.
+    pub(crate) fn oldest_key_id(&self) -> KeyId {
+        key_id(self.previous_keys.last().unwrap_or(&self.active_key))
+    }
+
     pub(crate) fn active_key_id(&self) -> KeyId {
         key_id(&self.active_key)
     }

@@ -95,3 +95,29 @@ fn rotation_disturbs_no_tenant_and_the_old_key_is_deleted_once_nothing_needs_it(
     step(&site, "snapshot create gone again")?;
     site.finish()
 }
+
+#[test]
+fn backups_that_a_deleted_key_leaves_unreadable_are_replaced() -> Result<()> {
+    const LISTS: [&str; 2] = ["backup list", "backup list --store-group eu-local"];
+
+    let site = Installation::up()?;
+    step(&site, "store-group create eu-local --region eu")?;
+    for list in LISTS {
+        wait_for_text("Completed", || site.hanse(list))?;
+    }
+
+    site.hanse("server keyring rotate-encryption-key")?;
+    let old = oldest_key(&site)?;
+    let id = old["id"].as_str().context("no ID")?;
+    let delete = format!("server keyring delete-encryption-key {id} --force --yes");
+    eventually("the deletion of the key", || site.hanse(&delete))?;
+
+    for list in LISTS {
+        eventually("a new backup beside the unreadable one", || {
+            let text = site.hanse(list)?;
+            ensure!(text.contains("Unreadable") && text.contains("Completed"), "{text}");
+            Ok(())
+        })?;
+    }
+    site.finish()
+}
