@@ -3,6 +3,7 @@
 //! The status is a copy of what the storage has. A server reads the storage again before it takes a backup.
 
 use super::storage::BUILT_IN;
+use super::store_group::StoreGroup;
 use crate::meta::Object;
 use crate::quantity::format_bytes;
 use crate::services::retention::{MAX_CLOCK_SKEW, Schedule};
@@ -25,6 +26,11 @@ const MAX_LISTED_BACKUPS: usize = 1000;
 
 /// The stored state of one series of backups.
 pub type BackupState = Object<LatestTenants, BackupStatus>;
+
+/// Returns the name of the [`BackupState`] of the regional store group `group`.
+pub fn state_name(group: &StoreGroup) -> String {
+    format!("group-{}", group.status.id)
+}
 
 /// The tenants in the newest complete backup of a series. The series from which they have moved cannot read its
 /// storage, and need to know when their own copy has a replacement.

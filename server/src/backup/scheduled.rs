@@ -11,7 +11,7 @@ use crate::keys::keyring::{SharedKeyring, key_name};
 use hanse_api::fleet::TenantStore;
 use hanse_api::fleet::backup_schedule::{BACKUP_SCHEDULE_NAME, BackupSchedule, BackupScheduleSpec};
 use hanse_api::fleet::backup_status::{
-    BackupLocation, BackupSettings, BackupState, BackupStatus, Failure, LatestTenants, RETENTION_FAILED,
+    BackupLocation, BackupSettings, BackupState, BackupStatus, Failure, LatestTenants, RETENTION_FAILED, state_name,
 };
 use hanse_api::fleet::storage::BUILT_IN;
 use hanse_api::fleet::store_group::StoreGroup;
@@ -126,7 +126,7 @@ async fn all_series(objects: &Objects) -> Result<Vec<Series>, ObjectError> {
                 name: group.key.name.clone(),
                 region: group.spec.region.clone(),
                 created: group.metadata.creation_timestamp,
-                key: ObjectKey::new(&BACKUP_STATES, "", format!("group-{}", id.0)),
+                key: ObjectKey::new(&BACKUP_STATES, "", state_name(&group)),
             });
         } else if id != GroupId::TENANTS {
             installation.store_groups.push(id);

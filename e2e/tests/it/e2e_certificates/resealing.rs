@@ -107,6 +107,8 @@ fn backups_that_a_deleted_key_leaves_unreadable_are_replaced() -> Result<()> {
     }
 
     site.hanse("server keyring rotate-encryption-key")?;
+    ensure!(site.hanse("server keyring get")?.contains("Backup eu-local/"));
+
     let old = oldest_key(&site)?;
     let id = old["id"].as_str().context("no ID")?;
     let delete = format!("server keyring delete-encryption-key {id} --force --yes");

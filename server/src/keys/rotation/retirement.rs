@@ -4,7 +4,8 @@ use super::KeyRotation;
 use crate::keys::keyring::{Keyring, key_name};
 use crate::keys::resealing::{Record, Resealing, Round};
 use hanse_api::Timestamp;
-use hanse_api::fleet::backup_status::BackupStatus;
+use hanse_api::fleet::StoreGroup;
+use hanse_api::fleet::backup_status::{BackupStatus, state_name};
 use hanse_api::fleet::keyring::{DependentKind, KeyDependent, KeyRole, KeyringStatus, Retirement};
 use hanse_api::kinds::BACKUP_STATES;
 use hanse_api::meta::Object;
@@ -234,13 +235,13 @@ impl KeyRotation {
             .objects
             .api_of::<Object<Value, BackupStatus>>(&BACKUP_STATES)
             .local();
+        let groups = self.objects.api::<StoreGroup>().local().list().await?;
         for state in states.list().await? {
+            // `hanse backup delete` takes the name of the group.
+            let group = groups.iter().find(|group| state_name(group) == state.key.name);
+            let series = group.map_or(state.key.name.as_str(), |group| group.name());
             for backup in &state.status.backups {
-                add_file(
-                    DependentKind::Backup,
-                    format!("{}/{}", state.key.name, backup.name),
-                    backup.time,
-                );
+                add_file(DependentKind::Backup, format!("{series}/{}", backup.name), backup.time);
             }
         }
 
