@@ -122,12 +122,15 @@ pub fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding> {
 
     findings.extend(quorum(facts));
     for (name, voters) in &facts.regional_groups {
-        // Voters that do not respond here may still have their quorum.
-        if !facts.cut_off_groups.contains_key(name) {
+        if !is_only_cut_off(name, facts) {
             findings.push(regional_quorum(name, voters, facts));
         }
     }
     for (name, since) in &facts.cut_off_groups {
+        if !is_only_cut_off(name, facts) {
+            continue;
+        }
+
         let message = format!("cut off since {since} ({} ago)", age(now.since(*since)));
         let remedy = format!(
             "Start its voters or repair the network. If they are lost for good, run {}.",
@@ -247,6 +250,20 @@ fn quorum(facts: &InstallationFacts) -> Option<Finding> {
         "Add servers with `hanse server join` until there are three or five.",
     );
     Some(finding)
+}
+
+/// Returns true if the regional store group `name` is cut off, and its voters show no other cause.
+fn is_only_cut_off(name: &str, facts: &InstallationFacts) -> bool {
+    // Voters that do not respond here may still have their quorum.
+    let responds = |voter: &String| {
+        let server = facts.servers.iter().find(|server| server.name == *voter);
+        server.is_some_and(|server| !server.groups.is_empty())
+    };
+    let is_seen_stopped = |voters: &Vec<String>| {
+        voters.iter().all(responds) && regional_quorum(name, voters, facts).status == Severity::Failed
+    };
+
+    facts.cut_off_groups.contains_key(name) && !facts.regional_groups.get(name).is_some_and(is_seen_stopped)
 }
 
 fn regional_quorum(name: &str, voters: &[String], facts: &InstallationFacts) -> Finding {

@@ -226,6 +226,21 @@ fn voter_that_runs_without_a_copy_need_not_be_started() {
 }
 
 #[test]
+fn group_whose_voter_responds_without_its_data_is_not_reported_as_cut_off() {
+    let mut facts = healthy();
+    facts["regionalGroups"] = json!({"local": ["b"]});
+    facts["cutOffGroups"] = json!({"local": "1970-01-01T00:00:00Z"});
+
+    let findings = evaluate(&serde_json::from_value(facts).unwrap(), Timestamp::from_millis(1));
+    let found = Vec::from_iter(findings.iter().filter(|finding| finding.subject == "store group local"));
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(
+        found[0].remedy.contains("`hanse store-group repair local`"),
+        "{found:?}"
+    );
+}
+
+#[test]
 fn region_whose_voters_are_electing_a_leader_is_not_to_be_replaced() {
     let mut facts = healthy();
     facts["regionalGroups"] = json!({"local": ["a"]});
