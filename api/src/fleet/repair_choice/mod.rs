@@ -340,6 +340,9 @@ fn newest_backup<'a>(
         .min_by_key(|backup| Reverse((backup.data.revision, backup.data.time)))
 }
 
+/// What tenant clusters do that a repair leaves without data.
+const AWAIT_RESTORE: &str = "wait for `hanse backup restore`, or for `hanse snapshot restore --skip-safety-snapshot`";
+
 /// Adds the source to `plan`, and the data that it lacks.
 fn describe_source(
     plan: &mut RepairPlan,
@@ -358,13 +361,16 @@ fn describe_source(
         plan.losses = backup_losses(backup);
     } else {
         "no data, because no server that responds has a replica or a usable backup".clone_into(&mut plan.source);
-        plan.losses = vec!["all data of its tenant clusters, which then wait for `hanse backup restore`".to_owned()];
+        plan.losses = vec![format!("all data of its tenant clusters, which then {AWAIT_RESTORE}")];
     }
 }
 
 /// Returns what is lost if `backup` is the source.
 fn backup_losses(backup: &OfferedBackup) -> Vec<String> {
-    let mut losses = vec![format!("every write since {}", backup.time)];
+    let mut losses = vec![format!(
+        "every write since {}, unless you restore a later snapshot or time afterwards (see `hanse snapshot list`)",
+        backup.time
+    )];
     if let Some(time) = backup.earliest_time {
         losses.push(format!(
             "earlier writes, back to {time}, of the tenant clusters that come from older backups: {}",
@@ -373,8 +379,7 @@ fn backup_losses(backup: &OfferedBackup) -> Vec<String> {
     }
     if backup.without_data.count > 0 {
         losses.push(format!(
-            "all data of the tenant clusters that no available backup has, which then wait for `hanse backup \
-             restore`: {}",
+            "all data of the tenant clusters that no available backup has, which then {AWAIT_RESTORE}: {}",
             backup.without_data
         ));
     }

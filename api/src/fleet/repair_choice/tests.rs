@@ -229,6 +229,8 @@ fn losses_name_the_tenant_clusters_that_the_backup_lacks() {
     }
 
     let losses = unbound(&group(), &offers, "").unwrap().losses;
+    assert!(losses[0].contains("hanse snapshot list"), "{losses:?}");
+    assert!(losses[2].contains("hanse snapshot restore"), "{losses:?}");
     assert!(losses[1].ends_with("older backups: bank/old"), "{losses:?}");
     assert!(losses[2].ends_with("bank/1, bank/2, bank/3 and 2 more"), "{losses:?}");
 }
