@@ -2,7 +2,7 @@
 
 use crate::error::ServerError;
 use hanse_api::fleet::diagnostics::facts::{DiskSpace, MIN_FREE_SPACE};
-use hanse_base::format::{self, MARKER_FILE};
+use hanse_base::format::{self, MARKER_FILE, OtherFormat};
 use hanse_consensus::Disk;
 use hanse_os::fs::{FileMode, write_atomic};
 use hanse_state::engine::{RocksEngine, RocksOptions, SharedEngine};
@@ -111,9 +111,16 @@ fn check_format(data_dir: &Path) -> Result<(), ServerError> {
         Err(source) => return Err(unreadable(source)),
     };
     format::check_text(marker.as_deref()).map_err(|other| {
-        error(format!(
-            "was written by {other}, and is unchanged: run that build, or install anew in an empty directory"
-        ))
+        let mut reason =
+            format!("was written by {other}, and is unchanged: run that build, or install anew in an empty directory");
+        if other == OtherFormat::Unmarked {
+            reason = format!(
+                "{reason}. If this build has run on it before, only its file `{MARKER_FILE}` is damaged: write {} into \
+                 that",
+                format::VERSION
+            );
+        }
+        error(reason)
     })
 }
 
@@ -269,6 +276,7 @@ mod tests {
         for (part, marker, expected) in [
             ("store", None, "an older build"),
             ("raft", None, "an older build"),
+            ("store", Some(0), "only its file `format` is damaged"),
             ("store", Some(1), "an older build"),
             ("store", Some(format::VERSION + 1), "a newer build"),
         ] {
