@@ -6,7 +6,7 @@ use crate::nodes::{apply, gpu_pod, items};
 use crate::services::metrics;
 use anyhow::{Context as _, Result, ensure};
 use hanse_api::kinds::{
-    AUDIT_EVENTS, EVENTS, KEY_ACTIVITIES, KindName, QUOTA_GUARDS, QUOTA_SWEEPS, USAGE_ENTRIES, USAGE_RECORDS,
+    AUDIT_EVENTS, EVENTS, KEY_ACTIVITIES, KindName, QUOTA_GUARDS, QUOTA_SWEEPS, UPTIMES, USAGE_ENTRIES, USAGE_RECORDS,
 };
 use hanse_e2e::{Installation, REGIONS, memory_leak, wait_for_output};
 use hanse_state::backup::format::BackupEntry;
@@ -223,8 +223,10 @@ fn expected_growth(ends: &[Instant], measurements: u64) -> Levels {
         let rounds = ends.iter().filter(|end| end.elapsed() < retention).count();
         *level(&mut growth, registry, &kind_prefix(&kind)) = per_round * rounds as u64;
     }
-    // The first deletion of guards creates one object.
-    *level(&mut growth, "management", &kind_prefix(&QUOTA_SWEEPS)) = 1;
+    // The first deletion of guards creates one object, and so does the first record of the uptime.
+    for kind in [QUOTA_SWEEPS, UPTIMES] {
+        *level(&mut growth, "management", &kind_prefix(&kind)) = 1;
+    }
     // A region sends its watermark every 3 seconds, and the management group consumes those every 10.
     *level(&mut growth, "management", &kind_prefix(&USAGE_ENTRIES)) = 4;
     for (registry, _) in BACKUPS {
