@@ -349,5 +349,34 @@ impl WatchDispatcher {
             watchers.ranges.remove(range);
         }
         watchers.count -= 1;
+
+        // A dropped key space stays in memory as a fence, and would keep its table.
+        if watchers.count == 0 {
+            watchers.ranges.shrink_to_fit();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_of_ranges_is_freed_with_the_last_watcher() {
+        let range = KeyRange::One("key".into());
+        let inbox = Arc::new(Mutex::new(Inbox::default()));
+        let watcher = Watcher {
+            progress_notify: false,
+            inbox: Arc::clone(&inbox),
+        };
+        let dispatcher = WatchDispatcher::default();
+        *dispatcher.watchers.lock() = WatcherGroup {
+            ranges: HashMap::from([(range.clone(), vec![watcher])]),
+            count: 1,
+            events: 0,
+        };
+
+        dispatcher.unregister(&range, &inbox);
+        assert_eq!(dispatcher.watchers.lock().ranges.capacity(), 0);
     }
 }
