@@ -287,6 +287,7 @@ mod tests {
                     .unwrap();
             }
         });
+
         let dir = tempfile::tempdir().unwrap();
         let clock = SystemClock::shared();
         let pin = sha256_hex(b"ok");
@@ -297,6 +298,7 @@ mod tests {
             sha256: pin.into(),
             checksum_url: format!("http://{address}/{path}.sha256"),
         };
+
         for (artifact, expected, retryable) in [
             (artifact("other", &pin), "repair the mirror", false),
             (artifact("short", &pin), "check the network", true),
@@ -311,6 +313,7 @@ mod tests {
             );
             assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{error}");
         }
+
         download(&artifact("moved", &pin), &target, &clock, |_| {})
             .await
             .unwrap();
