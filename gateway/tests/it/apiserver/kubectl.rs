@@ -5,7 +5,7 @@ use hanse_gateway::access_key;
 use hanse_testkit::{TIMEOUT, tool};
 use std::path::PathBuf;
 use std::process::Stdio;
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, BufReader, Lines};
 use tokio::process::Command;
 
 /// kubectl, or another program that reads a kubeconfig.
@@ -79,12 +79,37 @@ impl Kubectl {
         text
     }
 
+    /// Runs `kubectl wait` with `args`, and runs `change` when it has begun to watch.
+    ///
+    /// If the change came first, kubectl would not need its watch, and would print nothing for a deleted object.
+    async fn wait_for_change(&self, args: &[&str], change: &[&str]) {
+        let mut waiting = self.command(&["wait", "--timeout=60s", "-v=6"]);
+        let mut waiting = waiting.args(args).spawn().unwrap();
+        let mut log = BufReader::new(waiting.stderr.take().unwrap()).lines();
+        while !next_line(&mut log).await.contains("watch=true") {}
+
+        self.ok(change).await;
+
+        let output = waiting.wait_with_output().await.unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{args:?}: {}", output.status);
+        assert!(text.contains("condition met"), "{args:?}: {text}");
+    }
+
     pub fn file(&self, name: &str, text: &str) -> String {
         let path = self.home.path().join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, text).unwrap();
         path.display().to_string()
     }
+}
+
+async fn next_line(lines: &mut Lines<impl AsyncBufRead + Unpin>) -> String {
+    tokio::time::timeout(TIMEOUT, lines.next_line())
+        .await
+        .expect("timed out waiting for a line of output")
+        .unwrap()
+        .expect("the output ended unexpectedly")
 }
 
 const DEMO: &str = "apiVersion: management.loft.sh/v1\nkind: VirtualClusterInstance\n\
@@ -235,63 +260,31 @@ async fn waiting_and_watching_through_kubectl() {
     kubectl.ok(&["create", "-f", &vci]).await;
     let mut watching = kubectl.command(&["get", "vci", "-w"]).spawn().unwrap();
     let mut lines = BufReader::new(watching.stdout.take().unwrap()).lines();
-    let line = async |lines: &mut tokio::io::Lines<_>| {
-        tokio::time::timeout(TIMEOUT, lines.next_line())
-            .await
-            .expect("timed out waiting for a line of output")
-            .unwrap()
-            .expect("the output ended unexpectedly")
-    };
-    assert!(line(&mut lines).await.contains("NAME"));
-    let first = line(&mut lines).await;
-    let second = line(&mut lines).await;
+    assert!(next_line(&mut lines).await.contains("NAME"));
+    let first = next_line(&mut lines).await;
+    let second = next_line(&mut lines).await;
     assert!(first.contains("demo") && second.contains("web"), "{first} {second}");
 
-    let wait = [
-        "wait",
-        "vci/web",
-        "--for=jsonpath={.status.phase}=Ready",
-        "--timeout=60s",
-    ];
-    let condition = ["wait", "vci/web", "--for=condition=Ready", "--timeout=60s"];
-    let ready = "{\"status\":{\"phase\":\"Ready\",\"conditions\":[{\"type\":\"Ready\",\"status\":\"True\",\"reason\":\"x\",\
-                 \"message\":\"\",\"observedGeneration\":1,\"lastTransitionTime\":\"2026-01-01T00:00:00Z\"}]}}";
-    let patch = async {
-        // Runs concurrently with the waits. The watch's output shows that the server serves them all.
-        kubectl
-            .ok(&[
-                "patch",
-                "vci",
-                "web",
-                "--subresource=status",
-                "--type=merge",
-                "-p",
-                ready,
-            ])
-            .await
-    };
-    let (by_phase, by_condition, _) = tokio::join!(kubectl.ok(&wait), kubectl.ok(&condition), patch);
-    assert!(by_phase.contains("condition met") && by_condition.contains("condition met"));
-    assert!(line(&mut lines).await.contains("Ready"));
+    let phase = r#"{"status":{"phase":"Ready"}}"#;
+    let condition = r#"{"status":{"conditions":[{"type":"Ready","status":"True","reason":"x","message":"",
+        "observedGeneration":1,"lastTransitionTime":"2026-01-01T00:00:00Z"}]}}"#;
+    for (goal, status) in [
+        ("--for=jsonpath={.status.phase}=Ready", phase),
+        ("--for=condition=Ready", condition),
+    ] {
+        let patch = ["patch", "vci/web", "--subresource=status", "--type=merge", "-p", status];
+        kubectl.wait_for_change(&["vci/web", goal], &patch).await;
+        let ready = next_line(&mut lines).await;
+        assert!(ready.contains("Ready"), "{ready}");
+    }
 
-    let deletion = async {
-        kubectl.ok(&["delete", "vci", "web", "--wait=false"]).await;
-        kubectl
-            .ok(&[
-                "patch",
-                "vci",
-                "web",
-                "--type=json",
-                "-p",
-                "[{\"op\":\"remove\",\"path\":\"/metadata/finalizers\"}]",
-            ])
-            .await
-    };
-    let gone = ["wait", "vci/web", "--for=delete", "--timeout=60s"];
-    let (_, waited) = tokio::join!(deletion, kubectl.ok(&gone));
-    assert!(waited.contains("condition met"), "{waited}");
-    let terminating = line(&mut lines).await;
+    kubectl.ok(&["delete", "vci", "web", "--wait=false"]).await;
+    let terminating = next_line(&mut lines).await;
     assert!(terminating.contains("Terminating"), "{terminating}");
+
+    let no_finalizers = r#"[{"op":"remove","path":"/metadata/finalizers"}]"#;
+    let patch = ["patch", "vci/web", "--type=json", "-p", no_finalizers];
+    kubectl.wait_for_change(&["vci/web", "--for=delete"], &patch).await;
     watching.kill().await.unwrap();
 }
 
