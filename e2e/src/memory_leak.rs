@@ -8,7 +8,7 @@ const WARM_UP_SAMPLES: usize = 10;
 const WINDOW_SAMPLES: usize = 5;
 /// Minimum number of samples for a verdict.
 pub const MIN_SAMPLES: usize = WARM_UP_SAMPLES + 2 * WINDOW_SAMPLES;
-/// Tolerance for partly used pages of the allocator, and for the index of the records that are retained by design.
+/// Tolerance for partly used pages of the allocator.
 pub const TOLERANCE_KIB: u64 = 4 << 10;
 /// The gauges of the caches that grow up to a limit, and do not shrink when objects are deleted.
 const CACHE_GAUGES: [&str; 2] = ["hanse_engine_cache_bytes", "hanse_store_log_cache_bytes"];
@@ -41,16 +41,21 @@ pub fn sample_kib(status: &str, metrics: &str) -> Result<u64> {
 
 /// Compares the memory after the warm-up with that at the end, and returns a description of the change.
 ///
+/// `per_round_kib` is the growth that each round may add to [`TOLERANCE_KIB`], for what the process retains by design.
+///
 /// # Errors
 ///
-/// Returns an error if the memory grew by more than the tolerance, or if there are fewer than [`MIN_SAMPLES`].
-pub fn check(samples_kib: &[u64]) -> Result<String> {
+/// Returns an error if the memory grew by more than that, or if there are fewer than [`MIN_SAMPLES`].
+pub fn check(samples_kib: &[u64], per_round_kib: u64) -> Result<String> {
     let count = samples_kib.len();
     ensure!(count >= MIN_SAMPLES, "{count} samples are too few for a verdict");
 
+    let last_window = count - WINDOW_SAMPLES;
     let before = &samples_kib[WARM_UP_SAMPLES..][..WINDOW_SAMPLES];
-    let after = &samples_kib[count - WINDOW_SAMPLES..];
-    compare(before, after, TOLERANCE_KIB)
+    let after = &samples_kib[last_window..];
+
+    let rounds = (last_window - WARM_UP_SAMPLES) as u64;
+    compare(before, after, TOLERANCE_KIB + rounds * per_round_kib)
 }
 
 /// Compares the medians of two periods, and returns a description of the change. The samples can have any unit.
@@ -114,8 +119,17 @@ hanse_store_log_bytes{group="a"} 4096"#;
             ("shortest run", vec![40; MIN_SAMPLES], true),
             ("too short", vec![40; MIN_SAMPLES - 1], false),
         ] {
-            let verdict = check(&samples);
+            let verdict = check(&samples, 0);
             assert_eq!(verdict.is_ok(), passes, "{case}: {verdict:?}");
         }
+    }
+
+    #[test]
+    fn expected_growth_counts_only_between_the_compared_rounds() {
+        // The medians are those of rounds 12 and 68, so the tolerance covers 73 KiB for each of 56 rounds.
+        let hour = |per_round_kib: u64| Vec::from_iter((0..=70).map(|round| round * per_round_kib));
+
+        assert!(check(&hour(173), 100).is_ok());
+        assert!(check(&hour(174), 100).is_err());
     }
 }

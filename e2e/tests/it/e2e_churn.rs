@@ -31,6 +31,9 @@ const BACKUPS: [(&str, &str); 2] = [("management", ""), ("eu-local", "--store-gr
 pub(crate) const ROLES: [(&str, u16); 2] = [("server", 8447), ("agent", 8448)];
 /// Tolerance for pooled connections. A leak of one descriptor per round exceeds it well within the hour.
 const DESCRIPTOR_TOLERANCE: u64 = 8;
+/// The memory that a round may add to a server, for the index of the records in [`RETAINED`], for the caches of lookups
+/// and assertions, which take hours to fill and have no gauge, and for the allocator's pages that those pin.
+const SERVER_KIB_PER_ROUND: u64 = 128;
 /// The interval of the `expiry` controller, and a minute for its work.
 const SWEEP: Duration = Duration::from_secs(660);
 
@@ -301,7 +304,9 @@ fn memory_descriptors_and_keys_return_to_their_level() -> Result<()> {
 
     let mut leaks = Vec::new();
     for (process, samples) in samples {
-        match memory_leak::check(&samples) {
+        let is_server = process.starts_with("server");
+        let per_round_kib = if is_server { SERVER_KIB_PER_ROUND } else { 0 };
+        match memory_leak::check(&samples, per_round_kib) {
             Ok(change) => println!("{process}, memory in KiB: {change}"),
             Err(error) => leaks.push(format!("{process}, memory in KiB: {error}")),
         }
