@@ -2,7 +2,8 @@
 
 use super::client::{Client, HANSE, LOFT, pods, text};
 use super::state::{
-    ADOPTING_PROJECT, CLUSTERS, Enrolment, OWNER_PODS, PROJECT_PODS, PROJECTS, REGIONS, fleet, key_ids,
+    ADOPTING_PROJECT, CLUSTERS, Enrolment, OWNER_PODS, PROJECT_MACHINES, PROJECT_PODS, PROJECTS, REGIONS, fleet,
+    key_ids,
 };
 use super::{adoption, availability, keyring, maintenance, point_in_time};
 use crate::world::{HOSTS, machine, step_start};
@@ -24,7 +25,7 @@ const LIMIT: Duration = Duration::from_secs(330);
 const SHORT_LIMIT: Duration = Duration::from_secs(40);
 /// Age up to which a write shows that a control plane serves.
 const RECENT: Duration = Duration::from_secs(3);
-/// Time by which a project's bill may be short of its machines' time. Meters round, and clocks are skewed.
+/// Time by which a project's bill may be short of its machines' time. Meters round to seconds.
 const BILLING_TOLERANCE: Duration = Duration::from_secs(10);
 const OPERATOR: Client = Client::operator(0);
 
@@ -521,6 +522,9 @@ async fn empty_cloud() -> Result<()> {
 
 /// Fails unless each project is billed for the time for which the cloud has run its machines.
 async fn complete_bills() -> Result<()> {
+    // A coordinator whose clock is ahead meters up to its time, and a machine that starts earlier is billed from then.
+    let clock_error = fleet(|fleet| fleet.max_clock_skew) * u32::try_from(PROJECT_MACHINES)?;
+
     for project in PROJECTS.map(|project| project.name) {
         let report = OPERATOR
             .get(&format!("{HANSE}/costreports/project?project={project}"))
@@ -537,7 +541,7 @@ async fn complete_bills() -> Result<()> {
                 .filter(|_| !fleet.has_lost_region)
         });
         let used = used.unwrap_or_default();
-        let is_complete = billed + BILLING_TOLERANCE + used / 10 >= used;
+        let is_complete = billed + BILLING_TOLERANCE + clock_error + used / 10 >= used;
         ensure!(is_complete, "{project} has used {used:?}, and has {}", report["total"]);
     }
     Ok(())
