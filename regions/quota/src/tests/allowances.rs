@@ -103,6 +103,15 @@ async fn until_usable(region: &Objects, class: Class, key: &str, expected: u64) 
     eventually("the allowance", has_it).await.unwrap();
 }
 
+async fn until_nothing_is_wanted(region: &Objects) {
+    let scope = Scope::new(Class::Compute, NAMESPACE);
+    let has_expired = async || {
+        let allowances = Allowances::load(region, &scope).await.unwrap();
+        allowances.own().is_some_and(|own| own.report.wanted.is_empty())
+    };
+    eventually("the request to expire", has_expired).await.unwrap();
+}
+
 #[tokio::test]
 async fn each_side_has_a_share_in_a_partition_and_the_whole_quota_otherwise() {
     let (world, region) = &start(json!({ "project": { "cpu": "20" }, "user": { "cpu": "8" } })).await;
@@ -120,6 +129,9 @@ async fn each_side_has_a_share_in_a_partition_and_the_whole_quota_otherwise() {
         for error in [here.unwrap_err(), there.unwrap_err()] {
             assert!(error.contains("set aside for other regions"), "{error}");
         }
+
+        // The region's request outlives its write by some seconds, and would be served first, as the smaller one.
+        until_nothing_is_wanted(region).await;
         connected(world, region, async {
             write(&global, ("m", "1"), pod("5"), 0).await.unwrap();
             let error = write(&local, ("r", "2"), pod("1"), 0).await.unwrap_err();
