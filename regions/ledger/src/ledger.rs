@@ -378,6 +378,6 @@ fn describe_shortage(balance: &Balance, requested: Quantity) -> String {
     let free = format_amount(name, balance.part.minus(balance.used));
     format!(
         "exceeded quota: {scope}, requested: {name}={requested}, available here: {name}={free}; the rest is set aside \
-         for other regions, which cannot be reached; see `hanse quota`, and try again later"
+         for other regions, which need it or cannot be reached; see `hanse quota`, and try again later"
     )
 }
