@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::step::Step;
+use crate::step::{self, Step};
 use crate::tools::{packages, rocksdb};
 use crate::{cargo, jobs, web};
 
@@ -40,7 +40,7 @@ pub(crate) fn command(subcommand: &str, profile: Profile) -> Result<Command> {
     match profile {
         Profile::Dev => rocksdb::ensure()?,
         Profile::Release | Profile::Lto => {
-            command.envs(rocksdb::optimized()?);
+            command.envs(rocksdb::optimized()?).envs([step::FIXED_TIME]);
         }
     }
     Ok(command)

@@ -14,6 +14,10 @@ use anyhow::{Context, Result, bail, ensure};
 pub(crate) use crate::progress::elapsed;
 use crate::progress::{self, Line};
 
+/// Environment variable that makes compilers and archivers record a fixed time, so that two builds are identical. See
+/// <https://reproducible-builds.org/specs/source-date-epoch/>.
+pub(crate) const FIXED_TIME: (&str, &str) = ("SOURCE_DATE_EPOCH", "1");
+
 /// Number of output lines shown when a command fails.
 const TAIL_LINES: usize = 200;
 /// Prefixes of Cargo's progress lines, which are left out of a failure's output.

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 
 use super::{LICENSES, UNITS, VERSION, architecture, baseline};
 use crate::cargo;
-use crate::step::stdout;
+use crate::step::{FIXED_TIME, stdout};
 
 /// Adds the package to `out`, which has the stripped binary and the licences. `root` is a new scratch directory.
 pub(super) fn write(kube_tools: &Path, root: &Path, out: &Path) -> Result<()> {
@@ -44,7 +44,7 @@ pub(super) fn write(kube_tools: &Path, root: &Path, out: &Path) -> Result<()> {
     let package = out.join(format!("hanse_{VERSION}_{}.deb", architecture()?));
     let mut build = Command::new("dpkg-deb");
     build.args(["--root-owner-group", "-Zzstd", "-z9", "--build"]);
-    stdout(build.arg(root).arg(package).env("SOURCE_DATE_EPOCH", "1"))?;
+    stdout(build.arg(root).arg(package).envs([FIXED_TIME]))?;
     Ok(())
 }
 

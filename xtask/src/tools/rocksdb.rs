@@ -18,7 +18,7 @@ use crate::progress;
 use crate::step::{self, Step};
 
 /// Version of the build flags, which is part of the cache key. Increase it when they change.
-const BUILD_FLAGS_VERSION: u32 = 1;
+const BUILD_FLAGS_VERSION: u32 = 2;
 /// Value of RocksDB's `PORTABLE` option, which does not depend on the machine that builds. Westmere (x86-64-v2 with
 /// PCLMULQDQ) is the oldest generation with fast CRC-32C in hardware. On arm64, the build turns that on by itself.
 const CPU_BASELINE: &str = if cfg!(target_arch = "x86_64") { "westmere" } else { "1" };
@@ -238,6 +238,7 @@ fn build(step: &Step, sources: &Sources, opt_level: u8, out: &Path) -> Result<()
     let mut cmake = Command::new("cmake");
     // These could select a newer CPU, and are not part of the cache key.
     cmake.env_remove("CFLAGS").env_remove("CXXFLAGS");
+    cmake.envs([step::FIXED_TIME]);
     cmake.arg("-S").arg(&source).arg("-B").arg(&build).args(["-G", "Ninja"]);
     cmake.args([
         "-DCMAKE_BUILD_TYPE=Release",
