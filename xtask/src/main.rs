@@ -85,6 +85,8 @@ enum Task {
     Bench(bench::Options),
     /// Build the binaries, the Debian package, the image, the charts and the other files of a release into target/dist
     Dist(dist::Options),
+    /// Record the profile for `dist --pgo` into deploy/pgo. Run it for each release. It takes over an hour on two cores
+    RecordProfile,
     /// Build the web UI into web/dist, which the next build of the binary embeds
     Web,
     /// Regenerate the screenshots of the web UI in docs/images
@@ -135,6 +137,7 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Tidy => check::tidy(),
         Task::Bench(options) => bench::run(&options),
         Task::Dist(options) => dist::run(&options),
+        Task::RecordProfile => dist::pgo::record(),
         Task::Web => web::build(),
         Task::Screenshots(options) => web_runner::screenshots(&options),
         Task::ApiDocs => api_docs::write(),

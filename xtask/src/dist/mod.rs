@@ -1,14 +1,11 @@
 //! `cargo xtask dist`: builds the optimized binary, optionally with profile-guided optimization (PGO), and packages it.
-//!
-//! A profile matches only the exact dependencies and compiler that recorded it, so each PGO build records its own.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 
-use crate::bench::{self, Benchmark};
 use crate::build::{self, Profile};
 use crate::cargo;
 use crate::step::{self, Step};
@@ -19,6 +16,7 @@ mod baseline;
 mod debian;
 mod image;
 pub(crate) mod inventory;
+pub(crate) mod pgo;
 mod sbom;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -28,27 +26,13 @@ const LICENSES: &str = "THIRD-PARTY-LICENSES.txt";
 const IMAGE_LICENSES: &str = "THIRD-PARTY-LICENSES-IMAGE.txt";
 const CHECKSUMS: &str = "SHA256SUMS";
 
-/// Workloads that record the profile, with their arguments and weights.
-///
-/// The compiler treats the most frequently executed code as hot. A real API server handles thousands of requests while
-/// the store alone handles hundreds of thousands, so the proxy path needs a higher weight to count as hot.
-const WORKLOADS: [(Benchmark, &[&str], u32); 3] = [
-    (
-        Benchmark::Store,
-        &["--runs=1", "--seconds=1", "--kills=0", "--keys=0"],
-        1,
-    ),
-    (Benchmark::Api, &["--runs=1", "--seconds=1"], 1),
-    (Benchmark::Gateway, &["--requests=300"], 10),
-];
-
 /// Options of `cargo xtask dist`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// Optimize across crates. This takes about an hour on two cores
     #[arg(long)]
     lto: bool,
-    /// Like --lto, and optimize with a profile that is recorded under load. This takes about two hours on two cores
+    /// Like --lto, and optimize with the profile that record-profile has written
     #[arg(long)]
     pgo: bool,
     /// Package this build of the checkout, such as target/release/hanse, instead of building one
@@ -71,10 +55,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let target = cargo::target_dir()?;
     let binary = match &options.binary {
         Some(binary) => binary.clone(),
-        None if options.pgo => {
-            web::build()?;
-            build_with_pgo(&target.join("pgo"))?
-        }
+        None if options.pgo => pgo::build()?,
         None if options.lto => build::hanse(Profile::Lto)?,
         None => build::hanse(Profile::Release)?,
     };
@@ -259,97 +240,6 @@ fn reject_planted_bugs(binary: &Path) -> Result<()> {
         ),
         _ => bail!("cannot read {}", binary.display()),
     }
-}
-
-fn build_with_pgo(work_dir: &Path) -> Result<PathBuf> {
-    let mut merge = Command::new(llvm_profdata()?);
-
-    // Counts of an earlier binary do not match this one.
-    let counts = work_dir.join("counts");
-    tools::cache::remove_dir(&counts)?;
-    let live_counts = counts.join("live");
-    let generate = [format!("-Cprofile-generate={}", live_counts.display())];
-    let instrumented = build_with_flags("instrumented binary", &work_dir.join("instrumented"), &generate)?;
-
-    let profile = work_dir.join("hanse.profdata");
-    merge.args(["merge", "--sparse", "--output"]).arg(&profile);
-    for (index, (benchmark, args, weight)) in WORKLOADS.into_iter().enumerate() {
-        let mut args = Vec::from_iter(args.iter().map(|&arg| arg.to_owned()));
-        if benchmark != Benchmark::Gateway {
-            // The results of an instrumented binary must not replace those in docs/bench.
-            args.push(format!("--out={}", work_dir.join("results").display()));
-        }
-        bench::run_against(&instrumented, benchmark, &args)?;
-
-        let recorded = counts.join(index.to_string());
-        fs::rename(&live_counts, &recorded).context("the workload recorded no profile")?;
-        merge.arg(format!("--weighted-input={weight},{}", recorded.display()));
-    }
-
-    let step = Step::start("profile", "merging");
-    step.run(&mut merge)?;
-    step.finish(&format!("written to {}", profile.display()));
-
-    let flags = [
-        format!("-Cprofile-use={}", profile.display()),
-        "-Cllvm-args=-no-pgo-warn-mismatch".to_owned(),
-        // In millionths of all counts; rarer code is optimized for size. LLVM's default of 95% would apply that to
-        // code that runs once per request.
-        "-Cllvm-args=-pgso-cutoff-instr-prof=999000".to_owned(),
-    ];
-    // Dependencies that were optimized with an earlier profile must not be reused.
-    let optimized = work_dir.join("optimized");
-    tools::cache::remove_dir(&optimized)?;
-    build_with_flags("optimized binary", &optimized, &flags)
-}
-
-fn build_with_flags(name: &'static str, target_dir: &Path, flags: &[String]) -> Result<PathBuf> {
-    let mut build = build::command("build", Profile::Lto)?;
-    let step = Step::start(name, "building (about an hour on two cores)");
-    build.args(["--package=hanse", "--bin=hanse", "--target-dir"]);
-    // This variable takes precedence over RUSTFLAGS and allows spaces in paths.
-    step.run(build.arg(target_dir).env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f")))?;
-    step.finish("built");
-    Ok(target_dir.join("release-lto/hanse"))
-}
-
-/// Returns the program in `LLVM_PROFDATA`, or else the toolchain's `llvm-profdata`, which rustup installs if it is
-/// missing.
-fn llvm_profdata() -> Result<PathBuf> {
-    if let Some(program) = std::env::var_os("LLVM_PROFDATA") {
-        let program = PathBuf::from(program);
-        ensure!(
-            program.is_file(),
-            "LLVM_PROFDATA names {}, which is not a file; set it to the path of llvm-profdata",
-            program.display()
-        );
-        return Ok(program);
-    }
-
-    let print = |what: &str| -> Result<String> {
-        let output = Command::new("rustc")
-            .args(["--print", what])
-            .current_dir(cargo::root())
-            .output();
-        let output = output.context("run rustc")?;
-        ensure!(output.status.success(), "rustc --print {what} failed");
-        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
-    };
-
-    let sysroot = print("sysroot")?;
-    let host = print("host-tuple")?;
-    let program = PathBuf::from(format!("{sysroot}/lib/rustlib/{host}/bin/llvm-profdata"));
-    if !program.is_file() {
-        let step = Step::start("llvm-profdata", "installing with rustup");
-        step.run(
-            Command::new("rustup")
-                .args(["component", "add", "llvm-tools"])
-                .current_dir(cargo::root()),
-        )?;
-        step.finish("installed");
-    }
-    ensure!(program.is_file(), "{} does not exist", program.display());
-    Ok(program)
 }
 
 #[cfg(test)]

@@ -76,6 +76,7 @@ const TEST_PACKAGES: &[Requirement] = &[
         present: || on_path("python3").is_some(),
     },
     NPM,
+    XZ,
 ];
 
 /// Packages that chaos runs need.
@@ -112,6 +113,12 @@ const NPM: Requirement = Requirement {
     present: || on_path("npm").is_some(),
 };
 
+const XZ: Requirement = Requirement {
+    name: "xz",
+    package: "xz-utils",
+    present: || on_path("xz").is_some(),
+};
+
 /// Installs the missing packages that a build needs.
 pub(crate) fn install_build_packages() -> Result<()> {
     install_all("system packages", BUILD_PACKAGES)
@@ -120,6 +127,11 @@ pub(crate) fn install_build_packages() -> Result<()> {
 /// Installs the missing packages that the tests need.
 pub(super) fn install_test_packages() -> Result<()> {
     install_all("test packages", TEST_PACKAGES)
+}
+
+/// Installs xz, if it is missing.
+pub(crate) fn install_xz() -> Result<()> {
+    install_all("xz", &[XZ])
 }
 
 /// Installs the missing packages that chaos runs need.
