@@ -36,7 +36,7 @@ jobs:
           apt-get update
           apt-get upgrade --yes
           rustup toolchain install
-          cargo xtask dist
+          cargo xtask dist --pgo
           HANSE_BIN=target/dist/hanse cargo xtask docs
           tar -C target/docs -czf target/dist/hanse-docs.tar.gz site
           END
