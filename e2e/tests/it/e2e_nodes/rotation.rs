@@ -31,6 +31,8 @@ fn rotation_with_two_real_nodes_survives_kills_in_each_phase() -> Result<()> {
         journey.wait_for(TENANT, &format!("get node {node} {READY}"), "True")?;
     }
     site.apply(TENANT, workload(&json!({})))?;
+    // `exec` already works before the kubelet has reported the container's ID.
+    journey.wait_for(TENANT, &format!("get pod web {READY}"), "True")?;
     let call_api = "exec web -- node-probe get https://10.96.0.1/api";
     journey.wait_for(TENANT, call_api, "200 OK")?;
     let before = journey.kubectl(TENANT, IDENTITIES)?;
@@ -41,9 +43,10 @@ fn rotation_with_two_real_nodes_survives_kills_in_each_phase() -> Result<()> {
     kill_in_each_phase(&journey)?;
 
     journey.wait_for(TENANT, call_api, "200 OK")?;
+    let after = journey.kubectl(TENANT, IDENTITIES)?;
     ensure!(
-        journey.kubectl(TENANT, IDENTITIES)? == before,
-        "a node or the pod was replaced"
+        after == before,
+        "a node or the pod was replaced: {before} became {after}"
     );
     for node in nodes.split(' ') {
         // The API server and the kubelet verify each other's certificates, and the kubelet then calls the API server.
