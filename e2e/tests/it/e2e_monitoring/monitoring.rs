@@ -12,6 +12,7 @@ use std::process::Command;
 
 /// Has one series for each server that runs the controllers of the fleet lease.
 const FLEET_LEASE: &str = "hanse_controller_queue_depth{controller='failover'}";
+const COMPARISONS: [&str; 6] = ["==", "!=", "<", "<=", ">", ">="];
 
 /// Starts a Prometheus with the shipped configuration, but other addresses and shorter intervals.
 fn start_prometheus(installation: &Installation, address: &str) -> Result<Background> {
@@ -84,18 +85,27 @@ fn dashboard_queries() -> Result<Vec<Query>> {
     Ok(queries)
 }
 
-/// Returns the alerts that Prometheus has loaded, without their final comparison, which hides healthy series.
+/// Replaces the final comparison of `query`, which hides healthy series, with a sum, which still needs both operands.
+fn without_final_comparison(query: &str) -> Result<String> {
+    let mut words = Vec::from_iter(query.split(' '));
+    let comparison = words.iter().rposition(|word| COMPARISONS.contains(word));
+    let comparison = comparison.with_context(|| format!("no comparison in {query}"))?;
+
+    words[comparison] = "+";
+    Ok(words.join(" "))
+}
+
+/// Returns the alerts that Prometheus has loaded, changed so that they have data in a healthy installation.
 fn alert_queries(address: &str) -> Result<Vec<Query>> {
     let mut queries = Vec::new();
     for rule in items(&api(address, "rules")?["groups"])
         .iter()
         .flat_map(|group| items(&group["rules"]))
     {
-        let parts = Vec::from_iter(text(&rule["query"]).rsplitn(3, ' '));
-        ensure!(rule["health"] == "ok" && parts[0].parse::<f64>().is_ok(), "{rule}");
+        ensure!(rule["health"] == "ok", "{rule}");
         queries.push(Query {
             title: text(&rule["name"]).to_owned(),
-            expression: parts[2].to_owned(),
+            expression: without_final_comparison(text(&rule["query"]))?,
             template: text(&rule["annotations"]["summary"]).to_owned(),
         });
     }
