@@ -13,6 +13,13 @@ use std::process::Command;
 /// Has one series for each server that runs the controllers of the fleet lease.
 const FLEET_LEASE: &str = "hanse_controller_queue_depth{controller='failover'}";
 const COMPARISONS: [&str; 6] = ["==", "!=", "<", "<=", ">", ">="];
+/// Alerts whose series need what this installation lacks: a KMS plugin, a standby, a failed patch or a withdrawal.
+const ALERTS_WITHOUT_DATA: [&str; 4] = [
+    "HanseKeyServiceFailing",
+    "HanseStandbyNotReady",
+    "HansePatchRolloutStopped",
+    "HanseWithdrawnKubernetesInUse",
+];
 
 /// Starts a Prometheus with the shipped configuration, but other addresses and shorter intervals.
 fn start_prometheus(installation: &Installation, address: &str) -> Result<Background> {
@@ -60,6 +67,11 @@ struct Query {
 }
 
 impl Query {
+    fn has_data_here(&self) -> bool {
+        // Simulated GPUs are not measured.
+        !self.title.starts_with("Measured ") && !ALERTS_WITHOUT_DATA.contains(&self.title.as_str())
+    }
+
     fn check(&self, address: &str) -> Result<()> {
         let labels = labels_of(address, &self.expression)?;
         for (name, _rest) in self.template.split("{{").filter_map(|part| part.split_once("}}")) {
@@ -191,8 +203,7 @@ fn every_dashboard_and_alert_query_has_data_and_counts_once() -> Result<()> {
     }
     installation.kubectl("hanse_train_default", "get pods")?;
     let mut queries = [panels.clone(), alert_queries(address)?].concat();
-    // Simulated GPUs are not measured.
-    for query in queries.extract_if(.., |query| query.title.starts_with("Measured ")) {
+    for query in queries.extract_if(.., |query| !query.has_data_here()) {
         expect(&format!("absent({})", query.expression))?;
     }
     wait_for_all(address, queries)?;
