@@ -572,7 +572,7 @@ fn neighbour_of_a_bound_project_survives_the_loss_of_their_region() -> Result<()
     check_backups_outside_eu(&site)?;
 
     let server = lose_eu_and_join(&site)?;
-    wait_for_text("`hanse backup restore`: default/bank", || {
+    wait_for_text("`hanse snapshot restore --skip-safety-snapshot`: default/bank", || {
         site.run("hanse region replace eu --dry-run 2>&1")
     })?;
     step(&site, "region replace eu --yes")?;
