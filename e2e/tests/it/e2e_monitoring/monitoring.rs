@@ -3,18 +3,21 @@
 use crate::deploy::read;
 use crate::services::metrics::{check_exposition, get};
 use anyhow::{Context as _, Result, ensure};
-use hanse_e2e::{Background, Installation};
+use hanse_e2e::{Background, Installation, MANAGEMENT};
 use hanse_testkit::blocking::eventually;
 use hanse_testkit::{repo_path, tool};
 use serde_json::Value;
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 use std::process::Command;
 
 /// Has one series for each server that runs the controllers of the fleet lease.
 const FLEET_LEASE: &str = "hanse_controller_queue_depth{controller='failover'}";
 const COMPARISONS: [&str; 6] = ["==", "!=", "<", "<=", ">", ">="];
-/// Alerts whose series need what this installation lacks: a KMS plugin, a standby, a failed patch or a withdrawal.
-const ALERTS_WITHOUT_DATA: [&str; 4] = [
+/// Alerts whose series exist only with a KMS plugin, a standby, a patch release or a withdrawal. They have a test of
+/// their own.
+const ALERTS_OF_OPTIONAL_FEATURES: [&str; 4] = [
     "HanseKeyServiceFailing",
     "HanseStandbyNotReady",
     "HansePatchRolloutStopped",
@@ -69,7 +72,7 @@ struct Query {
 impl Query {
     fn has_data_here(&self) -> bool {
         // Simulated GPUs are not measured.
-        !self.title.starts_with("Measured ") && !ALERTS_WITHOUT_DATA.contains(&self.title.as_str())
+        !self.title.starts_with("Measured ") && !ALERTS_OF_OPTIONAL_FEATURES.contains(&self.title.as_str())
     }
 
     fn check(&self, address: &str) -> Result<()> {
@@ -229,6 +232,88 @@ fn every_dashboard_and_alert_query_has_data_and_counts_once() -> Result<()> {
     hanse("kill ap")?;
     expect("ALERTS{alertname='HanseNoLeader'}")?;
     expect(&format!("hanse_tenants unless on () {}", panel("Tenant clusters")))?;
+    drop(prometheus);
+    installation.finish()
+}
+
+/// Writes control plane programs that report `version`, and otherwise exit with an error. Returns their directory.
+fn write_broken_release(installation: &Installation, version: &str) -> Result<PathBuf> {
+    let dir = installation.scratch_path("broken-release");
+    fs::create_dir(&dir)?;
+
+    let script = format!("#!/bin/sh\n[ \"$1\" = --version ] && echo Kubernetes v{version}\n");
+    for name in ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] {
+        fs::write(dir.join(name), &script)?;
+        fs::set_permissions(dir.join(name), fs::Permissions::from_mode(0o755))?;
+    }
+    Ok(dir)
+}
+
+/// Restarts the installation. Its agents then offer the broken release `patch`, and the server of `eu` uses the KMS
+/// plugin that this returns.
+fn restart_with_optional_features(installation: &Installation, patch: &str) -> Result<Background> {
+    installation.hanse("down")?;
+
+    let release = write_broken_release(installation, patch)?;
+    for region in ["eu", "us"] {
+        let file = installation.region_dir(region).join("agent.toml");
+        let config = fs::read_to_string(&file)?;
+        fs::write(&file, format!("additional_kube_tools = [{release:?}]\n{config}"))?;
+    }
+
+    let socket = installation.scratch_path("kms.sock");
+    installation.write("current", "k1")?;
+    let mut command = Command::new(tool("kms-plugin"));
+    command.arg(&socket).arg(installation.dir());
+    let plugin = Background(command.spawn()?);
+
+    let file = installation.region_dir("eu").join("server.toml");
+    let setting = format!("[tls]\nkms_socket = {socket:?}");
+    fs::write(&file, fs::read_to_string(&file)?.replace("[tls]", &setting))?;
+
+    installation.ensure_up()?;
+    Ok(plugin)
+}
+
+#[test]
+fn faults_of_optional_features_raise_their_alerts() -> Result<()> {
+    let installation = Installation::up_with_regions(&["eu", "us"])?;
+    installation.hanse("create shop --region eu --standby")?;
+    let shop = installation.json("get shop")?;
+    let running = text(&shop["status"]["kubernetesVersion"]).trim_start_matches('v');
+    let (minor, _patch) = running.rsplit_once('.').context("no Kubernetes version")?;
+    let patch = format!("{minor}.99");
+
+    let plugin = restart_with_optional_features(&installation, &patch)?;
+    installation.wait_for_standby("shop")?;
+    let address = &format!("{}:9090", installation.ip(0, 1));
+    let prometheus = start_prometheus(&installation, address)?;
+    let expect = |query: &str| eventually(query, || labels_of(address, query));
+
+    expect("hanse_key_service_healthy == 1")?;
+    expect("hanse_tenant_standbys{state='ready'} == 1")?;
+
+    drop(plugin);
+
+    // Halfway to the deadline, the rollout begins and fails.
+    for version in [running, &patch] {
+        let entry = format!("{{apiVersion: hanse.dev/v1, kind: KubernetesVersion, metadata: {{name: {version}}}}}");
+        installation.apply(MANAGEMENT, format!("---\n{entry}"))?;
+    }
+    installation.hanse(&format!(
+        "maintenance withdraw {running} --reason CVE-2027-1234 --within 1m"
+    ))?;
+    expect(&format!(
+        "ALERTS{{alertname='HansePatchRolloutStopped', version='{patch}'}}"
+    ))?;
+    expect(&format!(
+        "ALERTS{{alertname='HanseWithdrawnKubernetesInUse', version='{running}'}}"
+    ))?;
+    expect("ALERTS{alertname='HanseKeyServiceFailing', instance!=''}")?;
+
+    installation.process("agent", "us")?.kill()?;
+    expect("ALERTS{alertname='HanseStandbyNotReady'}")?;
+
     drop(prometheus);
     installation.finish()
 }
