@@ -7,7 +7,7 @@
 //! The key space next gets the fence 1, its limits and its encryption key, all at once. One commit then sets the
 //! host, finalizer and condition on the tenant cluster, and creates its `TenantStore` with epoch 1 and the sealed PKI.
 //! A restored tenant cluster already has a `TenantStore` without a host. It prefers its previous host, and waits for it
-//! if that keeps its volumes.
+//! if that keeps its volumes. A regional store group limits the choice to its region, unless only one host is possible.
 //!
 //! **Guarantees.** Only the holder of the fleet lease places tenants, so two regions never place the same tenant.
 //! [`Reservations`] keep the tenant count per cluster accurate. A tenant has both a host and keys, or neither.
@@ -31,6 +31,7 @@ use hanse_api::fleet::{Cluster, HostEpochs, StoreGroup};
 use hanse_api::kinds::{CLUSTERS, FINALIZER_TENANT, PROJECTS, STORE_GROUPS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::tenants::VirtualClusterInstance;
+use hanse_api::tenants::adoption::is_first_adoption;
 use hanse_api::tenants::external::{ExternalRelease, is_external};
 use hanse_api::tenants::host_namespace::usual_name;
 use hanse_api::{Condition, Conditions, Timestamp};
@@ -268,7 +269,9 @@ fn find_host<'a>(
         ))
     })?;
 
-    let groups = FirstGroup::new(cache, &project.object, tenant, reserved.attempted_group(tenant));
+    let has_fixed_host = is_external(tenant) || is_first_adoption(tenant) || waits_for_volumes(cache, tenant);
+    let attempted = reserved.attempted_group(tenant);
+    let groups = FirstGroup::new(cache, &project.object, tenant, attempted, has_fixed_host);
     if is_external(tenant) {
         return find_external_host(cache, project, tenant, &groups);
     }
@@ -326,6 +329,13 @@ fn find_host<'a>(
     })
 }
 
+/// Returns true if the previous host of a restored vCluster keeps its volumes, and no other host is requested.
+fn waits_for_volumes(cache: &ManagementCache, tenant: &VirtualClusterInstance) -> bool {
+    let host = &tenant.status.deletion.previous_cluster;
+    tenant.spec.cluster_ref.cluster.is_empty()
+        && crate::tenants::helm::listed_release(cache, host, &tenant.metadata.uid).is_some()
+}
+
 fn choose_host<'a>(
     cache: &ManagementCache,
     tenant: &VirtualClusterInstance,
@@ -333,8 +343,7 @@ fn choose_host<'a>(
     candidates: &'a [Candidate],
 ) -> Result<&'a Candidate, Unschedulable> {
     let host = &tenant.status.deletion.previous_cluster;
-    let has_volumes =
-        request.cluster.is_none() && crate::tenants::helm::listed_release(cache, host, &tenant.metadata.uid).is_some();
+    let has_volumes = waits_for_volumes(cache, tenant);
     let previous = PlacementRequest {
         cluster: request.cluster.clone().or_else(|| Some(host.clone())),
         region: request.region.clone().filter(|_| !has_volumes),

@@ -52,6 +52,8 @@ pub(crate) struct FirstGroup<'a, 'r> {
     retained: Option<u32>,
     /// The group that an earlier attempt has committed.
     committed: Option<&'a StoreGroup>,
+    /// True if only one host can run the tenant cluster, so that it cannot follow a group that has changed its region.
+    has_fixed_host: bool,
 }
 
 impl<'a, 'r> FirstGroup<'a, 'r> {
@@ -60,6 +62,7 @@ impl<'a, 'r> FirstGroup<'a, 'r> {
         project: &'a Project,
         tenant: &'r VirtualClusterInstance,
         attempted: Option<&'r str>,
+        has_fixed_host: bool,
     ) -> Self {
         let request = StoreRequest::of(&tenant.spec.settings);
         let committed = cache.groups.all.get_by_name(&tenant.status.store.group);
@@ -67,6 +70,7 @@ impl<'a, 'r> FirstGroup<'a, 'r> {
             committed: committed
                 .map(|group| group.object.as_ref())
                 .filter(|group| is_open(group) && tenant.status.deletion.restores == 0),
+            has_fixed_host,
             cache,
             project,
             choice: available(cache, project),
@@ -92,9 +96,10 @@ impl<'a, 'r> FirstGroup<'a, 'r> {
             // From a group that it may no longer use, it migrates once it has a host.
             let kept = groups.by_id(id).map(|group| group.object.as_ref());
             let binding = kept.filter(|group| group.spec.is_regional() && may_use(self.cache, self.project, group));
+            let binding = binding.filter(|_| !self.has_fixed_host);
             return match binding.map(|group| group.spec.region.as_str()) {
                 Some(home) if region.is_some_and(|region| region != home) => Err(format!(
-                    "its data is stored only in region {home}; move it to a cluster there"
+                    "its data is stored only in region {home}; move it to a cluster there, or change spec.region"
                 )),
                 _ => Ok(groups.by_id(id)),
             };

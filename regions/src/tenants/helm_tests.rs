@@ -3,7 +3,9 @@
 use hanse_api::Conditions;
 use hanse_api::fleet::intent::{ApplyResult, HelmIntent, Runtime, TenantReport, TenantState};
 use hanse_api::fleet::placement::{Rules, check_target};
-use hanse_api::kinds::{INTENTS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{
+    INTENTS, OBSERVATIONS, PLACEMENT_POLICIES, PROJECTS, STORE_GROUPS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+};
 use hanse_api::tenants::sleep::SleepTransition;
 use hanse_api::tenants::{Phase, VirtualClusterInstance};
 use hanse_controller::{ObjectRef, Reconciler, Scope};
@@ -15,6 +17,8 @@ use crate::agents::intents;
 use crate::agents::observation::{Observation, ObservationSpec};
 use crate::placement::scheduler;
 use crate::testing::{Fixture, START, meta, object, tenant_ref, vci};
+
+const DISTANT_GROUP: u32 = 5;
 
 /// Returns a fixture in which the clusters `a` and `b` have the `helm` runtime.
 pub(super) fn fixture() -> Fixture {
@@ -356,6 +360,54 @@ fn adoption_is_placed_although_another_cluster_has_a_namespace_of_that_name() {
         panic!("it was not placed");
     };
     assert_eq!(tenant.status.helm.as_ref().unwrap().namespace, "team");
+}
+
+/// Adds the regional store group `local` in `us`, as if a repair had moved it away from the clusters `a` and `b`.
+fn add_distant_group(fixture: &mut Fixture) {
+    let group = json!({
+        "metadata": { "name": "local" },
+        "spec": { "class": "Regional", "region": "us", "voters": ["us-1"] },
+        "status": { "id": DISTANT_GROUP, "established": true },
+    });
+    fixture.put(STORE_GROUPS, &ObjectRef::cluster_scoped("local"), &group);
+}
+
+#[test]
+fn adoption_does_not_wait_for_a_host_in_the_region_of_its_store_group() {
+    let mut fixture = fixture();
+    add_distant_group(&mut fixture);
+
+    let movable = place(&mut fixture, |tenant| {
+        tenant.spec.cluster_ref.cluster = "a".into();
+        tenant.status.store.group = "local".into();
+    });
+    assert!(movable.unwrap_err().contains("stored only in region us"));
+
+    let adopted = place(&mut fixture, |tenant| {
+        adopt_team(tenant);
+        tenant.status.store.group = "local".into();
+    });
+    assert_eq!(adopted.as_deref(), Ok("a"));
+}
+
+#[test]
+fn undeleted_vcluster_returns_to_its_volumes_although_its_store_group_has_left() {
+    let mut fixture = fixture();
+    place(&mut fixture, |tenant| tenant.spec.cluster_ref.cluster = "a".into()).unwrap();
+    add_distant_group(&mut fixture);
+
+    let mut store = fixture.cache.stores.object(&tenant_ref("demo")).unwrap().clone();
+    store.spec.cluster.clear();
+    store.spec.group = Some(DISTANT_GROUP);
+    fixture.put(TENANT_STORES, &tenant_ref("demo"), &store);
+
+    let release = demo(&fixture).status.helm;
+    let undeleted = place(&mut fixture, |tenant| {
+        tenant.status.deletion.restores = 1;
+        tenant.status.deletion.previous_cluster = "a".into();
+        tenant.status.helm = release;
+    });
+    assert_eq!(undeleted.as_deref(), Ok("a"));
 }
 
 #[test]
