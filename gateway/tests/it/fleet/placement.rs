@@ -356,6 +356,19 @@ async fn unschedulable_tenant_cluster_can_be_moved() {
 }
 
 #[tokio::test]
+async fn move_does_not_redirect_an_adoption_to_another_cluster() {
+    let fixture = start(|_| {}).await;
+    fixture.remove(&TENANT_STORES, "p-default", "demo").await;
+    edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", |tenant| {
+        tenant["spec"]["adoption"] = json!({ "namespaceUID": "uid-1" });
+        tenant["status"] = json!({ "conditions": [{ "type": "Scheduled", "status": "False" }] });
+    })
+    .await;
+
+    assert_rejected(&move_to(&fixture.bob(), "us").await, 409, "adopts a vCluster");
+}
+
+#[tokio::test]
 async fn move_of_an_unschedulable_tenant_cluster_keeps_the_region_of_its_template() {
     let fixture = start(|_| {}).await;
     let bob = fixture.bob();

@@ -193,6 +193,8 @@ fn check_state(tenant: &VirtualClusterInstance, has_host: bool, sent: &MoveReque
         "is being deleted, so it cannot be moved".to_owned()
     } else if hanse_api::tenants::external::is_external(tenant) {
         "is external, so Hanse does not have its state and cannot move it".to_owned()
+    } else if hanse_api::tenants::adoption::is_first_adoption(tenant) && !has_host {
+        "adopts a vCluster, so it can start only on that vCluster's cluster".to_owned()
     } else if !has_host && !tenant.status.is_unschedulable() {
         "has no host yet; wait until it is placed".to_owned()
     } else if !has_host && (tenant.status.helm.is_some() || tenant.status.reason == "HasVolumes") {
