@@ -43,19 +43,24 @@ pub(super) struct Plan {
 /// Returns endless plans. Every fault occurs once before any is repeated.
 pub(super) fn plans(random: &Generator) -> impl Iterator<Item = Plan> {
     let mut remaining = Vec::new();
-    std::iter::repeat_with(move || {
+    (0..).map(move |round| {
         if remaining.is_empty() {
             remaining.extend(FAULTS);
         }
         let fault = remaining.swap_remove(random.below(remaining.len()));
-        Plan::choose(fault, random)
+        Plan::choose(fault, round < FAULTS.len(), random)
     })
 }
 
 impl Plan {
-    fn choose(fault: Fault, random: &Generator) -> Self {
-        let may_hit_home = matches!(fault, Fault::PauseServer | Fault::PauseAgent);
-        let regions = Vec::from_iter(REGIONS.into_iter().filter(|region| may_hit_home || *region != HOME));
+    fn choose(fault: Fault, is_first: bool, random: &Generator) -> Self {
+        // The first pause of its server makes an agent grow by several MiB, once. That must happen during the warm-up.
+        let is_pause = matches!(fault, Fault::PauseServer | Fault::PauseAgent);
+        let regions = match (is_pause, is_first) {
+            (true, true) => vec![HOME],
+            (true, false) => REGIONS.to_vec(),
+            (false, _) => Vec::from_iter(REGIONS.into_iter().filter(|region| *region != HOME)),
+        };
         let region = regions[random.below(regions.len())];
 
         let hosts = match fault {
